@@ -55,20 +55,22 @@ PROBLEM = _register_gauge(
 )
 SITE_ANSWER = _register_gauge(
     "kingbus_site_answer",
-    "The status's answer to the `question` primary, commits, successor or guards: 0 ok, 1 warning, "
-    "2 degraded, 3 down; -1 if the leader does not answer or the channel is only a relay. "
-    "The label `answer` is a short text for people.",
+    "The severity of one summary line of kingbus status; `question` is primary, commits, "
+    "successor or guards: 0 ok, 1 warning, 2 degraded, 3 down; -1 if the leader does not answer "
+    "or the channel is only a relay. The label `answer` is a short text for people.",
     ("channel", "question", "answer"),
 )
 
 LOOP_TURN_SECONDS = Histogram(
     "kingbus_loop_turn_seconds",
-    "Turns of the event loop that took 5 ms or more, in which it handles nothing else.",
+    "Duration of event loop iterations that took 5 ms or more, during which the node handles "
+    "nothing else.",
     buckets=(0.01, 0.02, 0.03, 0.04, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1),
     registry=REGISTRY,
 )
 LOOP_TURN_LONGEST_SECONDS = _register_gauge(
-    "kingbus_loop_turn_longest_seconds", "The longest turn of the event loop since the start."
+    "kingbus_loop_turn_longest_seconds",
+    "The longest iteration of the event loop since the node started.",
 )
 
 # These metrics describe the receiver, which reads binlogs from the source and runs only on the
@@ -78,23 +80,26 @@ RECEIVER_BYTES = _register_counter("kingbus_receiver_bytes_total", "Bytes read f
 RECEIVER_BATCHES = _register_counter("kingbus_receiver_batches_total", "Batches proposed.")
 RECEIVER_SESSIONS = _register_counter("kingbus_receiver_sessions_total", "Sessions begun.")
 RECEIVER_CHECKSUM_MISMATCHES = _register_counter(
-    "kingbus_receiver_checksum_mismatches_total", "Events whose CRC32 was wrong on arrival."
+    "kingbus_receiver_checksum_mismatches_total",
+    "Binlog events from the source whose CRC32 was wrong on arrival.",
 )
 RECEIVER_OPEN_TRANSACTION_BYTES = _register_gauge(
-    "kingbus_receiver_open_transaction_bytes", "Bytes of the transaction still arriving."
+    "kingbus_receiver_open_transaction_bytes",
+    "Bytes received so far of the transaction that is still arriving from the source.",
 )
 RECEIVER_STATUS = _register_gauge(
     "kingbus_receiver_status",
-    "1 for the state that the receiver is in, 0 for the others.",
+    "1 for the current state of replication from the source, 0 for the other states.",
     ("status",),
 )
 RECEIVER_STATES = ("stopped", "connecting", "running", "error")
 RECEIVER_LAST_EVENT_TIME = _register_gauge(
-    "kingbus_receiver_last_event_timestamp_seconds", "Timestamp of the newest event read."
+    "kingbus_receiver_last_event_timestamp_seconds",
+    "Timestamp of the newest binlog event read from the source.",
 )
 SOURCE_PROMOTION_TIME = _register_gauge(
     "kingbus_source_promotion_timestamp_seconds",
-    "When the last promotion ended; `by` is guard or operator.",
+    "When the last promotion of a replica to source ended; the label `by` is guard or operator.",
     ("channel", "by"),
 )
 SOURCE_LAG_SECONDS = _register_gauge(
@@ -104,11 +109,12 @@ SOURCE_LAG_SECONDS = _register_gauge(
 )
 RECEIVER_SEMI_SYNC_ACTIVE = _register_gauge(
     "kingbus_receiver_semi_sync_active",
-    "1 while the source uses semi-sync, so that committed transactions are acknowledged.",
+    "1 while the source uses semi-sync, so that this node acknowledges its transactions.",
 )
 RECEIVER_SPARE_CONNECTIONS = _register_gauge(
     "kingbus_receiver_spare_connections",
-    "Spare connections of this node at the source; with semi-sync, a voter keeps two.",
+    "Idle connections that this node keeps to the source in case it becomes leader; with "
+    "semi-sync, a voter keeps two.",
 )
 RECEIVER_SEMI_SYNC_ASKED = _register_counter(
     "kingbus_receiver_semi_sync_asked_total",
@@ -116,7 +122,7 @@ RECEIVER_SEMI_SYNC_ASKED = _register_counter(
 )
 RECEIVER_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_receiver_semi_sync_acks_total",
-    "Acknowledgements sent to the source; each covers everything before it.",
+    "Semi-sync acknowledgements sent to the source; each covers all earlier transactions.",
 )
 
 # These metrics describe the receivers of named channels. The default channel uses the metrics
@@ -149,12 +155,13 @@ CHANNEL_RECEIVER_CHECKSUM_MISMATCHES = _register_counter(
 )
 CHANNEL_RECEIVER_OPEN_TRANSACTION_BYTES = _register_gauge(
     "kingbus_channel_receiver_open_transaction_bytes",
-    "Bytes of the transaction of a named channel that is still arriving.",
+    "Bytes received so far of the transaction that is still arriving from a named channel's "
+    "source.",
     ("channel",),
 )
 CHANNEL_RECEIVER_LAST_EVENT_TIME = _register_gauge(
     "kingbus_channel_receiver_last_event_timestamp_seconds",
-    "Timestamp of the newest event of a named channel read.",
+    "Timestamp of the newest binlog event read from a named channel's source.",
     ("channel",),
 )
 CHANNEL_RECEIVER_SPARE_CONNECTIONS = _register_gauge(
@@ -190,11 +197,12 @@ RAFT_UNCOMMITTED_BYTES = _register_gauge(
 )
 RAFT_PROPOSALS_DROPPED = _register_counter(
     "kingbus_raft_proposals_dropped_total",
-    "Proposals refused because too much was uncommitted or there was no leader.",
+    "Raft proposals refused because too much data was uncommitted or there was no leader.",
 )
 COMMIT_PATH = _register_counter(
     "kingbus_commit_path_total",
-    "How often each step of a commit took the steady path, and how often the general one.",
+    "How often each step of a commit took the steady path (the fast path for small "
+    "transactions), and how often the general path.",
     ("step", "path"),
 )
 
@@ -204,42 +212,48 @@ STORAGE_RESERVE_BYTES = _register_gauge(
     "kingbus_storage_reserve_bytes", "Configured reserve-data-size."
 )
 STORAGE_DISK_FULL = _register_gauge(
-    "kingbus_storage_disk_full", "1 while the disk has no room and this node takes nothing new."
+    "kingbus_storage_disk_full",
+    "1 while the data directory's disk is full and this node stores no new transactions.",
 )
 STORAGE_FSYNC_SECONDS = Histogram(
     "kingbus_storage_fsync_seconds",
-    "Time of one gathered write with its fdatasync.",
+    "Duration of one batched write to the Raft log, including its fdatasync.",
     buckets=(0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5),
     registry=REGISTRY,
 )
 
 STORAGE_INDEX_BYTES = _register_gauge(
     "kingbus_storage_index_bytes",
-    "Bytes of the reserve used by the index, or set aside for it if that is more.",
+    "Bytes of reserve-data-size used by the index database, or set aside for it if that is more.",
 )
 
 # These metrics describe the stored binlog files, and how soon they will be purged.
 BINLOG_FILES = _register_gauge("kingbus_binlog_files", "Binlog files held.")
 BINLOG_FIRST_FILE = _register_gauge(
-    "kingbus_binlog_first_file", "1, labelled with the oldest file held.", ("file",)
+    "kingbus_binlog_first_file",
+    "Always 1; the label `file` names the oldest stored binlog file.",
+    ("file",),
 )
 BINLOG_FIRST_INDEX = _register_gauge(
-    "kingbus_binlog_first_index", "Log index of the oldest file held."
+    "kingbus_binlog_first_index", "Raft log index at which the oldest stored binlog file begins."
 )
 BINLOG_OLDEST_FILE_AGE_SECONDS = _register_gauge(
     "kingbus_binlog_oldest_file_age_seconds",
-    "How long ago the first part of the oldest file held was received.",
+    "Seconds since the relay received the start of its oldest stored binlog file.",
 )
 BINLOG_BYTES_UNTIL_PURGE = _register_gauge(
     "kingbus_binlog_bytes_until_purge",
-    "Bytes that can still be written before the oldest file is purged.",
+    "Bytes of binlog that can still be stored before the oldest binlog file is purged.",
 )
 BINLOG_PURGES = _register_counter(
-    "kingbus_binlog_purges_total", "Purges proposed by this node.", ("reason",)
+    "kingbus_binlog_purges_total",
+    "Purges of binlog files that this node has proposed as leader.",
+    ("reason",),
 )
 REPLICA_BYTES_UNTIL_CUT_OFF = _register_gauge(
     "kingbus_replica_bytes_until_cut_off",
-    "Bytes that can still be written before a file this replica needs is purged.",
+    "Bytes of binlog that can still be stored before a binlog file that this replica needs is "
+    "purged.",
     ("replica",),
 )
 REPLICA_REFUSED = _register_gauge(
@@ -260,7 +274,7 @@ REPLICA_LAG_SECONDS = _register_gauge(
 )
 REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
     "kingbus_replica_unacknowledged_bytes",
-    "Bytes of the log that a semi-sync replica connected here has not acknowledged.",
+    "Bytes of binlog that a semi-sync replica of this node has not acknowledged yet.",
     ("replica",),
 )
 
@@ -279,9 +293,13 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
 )
 
 # These metrics describe the binlog data that has been applied from the Raft log.
-RELAY_BYTES = _register_lock_free_counter("kingbus_relay_bytes_total", "Bytes of batches applied.")
+RELAY_BYTES = _register_lock_free_counter(
+    "kingbus_relay_bytes_total", "Bytes of binlog data applied from the Raft log."
+)
 UNNOTED_BYTES = _register_gauge(
-    "kingbus_unnoted_bytes", "Bytes of binlog that have no notes yet, and are slower to read."
+    "kingbus_unnoted_bytes",
+    "Bytes of binlog that have no summary records in the index yet, and so are slower to "
+    "read and search.",
 )
 
 # These metrics describe the binlog dumps that are sent to replicas.
@@ -289,7 +307,8 @@ DUMP_CLIENTS = _register_gauge("kingbus_dump_clients", "Binlog dumps running.")
 DUMP_BYTES = _register_lock_free_counter("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
 DUMP_FILE_BYTES = _register_counter(
     "kingbus_dump_file_bytes_total",
-    "The part of kingbus_dump_bytes_total sent as it is in the log's files.",
+    "The part of kingbus_dump_bytes_total that was sent to replicas unchanged from the log's "
+    "files.",
 )
 DUMP_SEMI_SYNC_CLIENTS = _register_gauge(
     "kingbus_dump_semi_sync_clients",
@@ -299,12 +318,19 @@ DUMP_SEMI_SYNC_ACKS = _register_counter(
     "kingbus_dump_semi_sync_acks_total", "Acknowledgements received from replicas."
 )
 DUMP_REFUSED = _register_counter(
-    "kingbus_dump_refused_total", "Dumps refused with an error packet."
+    "kingbus_dump_refused_total",
+    "Binlog dump requests of replicas that were refused with an error.",
 )
 # Keep exporting the metrics of the former dump workers, because alert rules and dashboards may name
 # them.
-_register_gauge("kingbus_dump_workers", "Always 0: there are no dump workers.")
-_register_counter("kingbus_dump_worker_ends_total", "Always 0: there are no dump workers.")
+_register_gauge(
+    "kingbus_dump_workers",
+    "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards.",
+)
+_register_counter(
+    "kingbus_dump_worker_ends_total",
+    "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards.",
+)
 SERVER_CONNECTIONS = _register_gauge(
     "kingbus_server_connections", "Open replica-facing connections."
 )
@@ -328,7 +354,8 @@ SERVER_LOGINS_DELAYED = _register_counter(
 PEER_RTT_SECONDS = _register_gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
 PEER_DROPPED = _register_counter(
     "kingbus_peer_dropped_total",
-    "Messages dropped because the queue was full or the connection was lost.",
+    "Messages to a peer that were dropped because the send queue was full or the connection was "
+    "lost.",
     ("peer",),
 )
 PEER_CLOCK_DIFFERENCE_SECONDS = _register_gauge(
@@ -343,14 +370,14 @@ PEER_CONNECTED = _register_gauge(
 
 # These metrics describe the archive, which keeps closed binlog files outside the cluster.
 ARCHIVE_FILES_BEHIND = _register_gauge(
-    "kingbus_archive_files_behind", "Closed files held and not archived yet."
+    "kingbus_archive_files_behind", "Completed binlog files that are stored but not archived yet."
 )
 ARCHIVE_LAST_SUCCESS = _register_gauge(
     "kingbus_archive_last_success_timestamp_seconds", "When this node last archived a file."
 )
 ARCHIVE_RECOVERABLE_UNTIL = _register_gauge(
     "kingbus_archive_recoverable_until_timestamp_seconds",
-    "Time up to which everything is in the archive.",
+    "Time up to which all of the source's transactions are in the archive.",
 )
 ARCHIVE_ERRORS = _register_counter(
     "kingbus_archive_errors_total", "Failed attempts to use the archive."
@@ -358,10 +385,11 @@ ARCHIVE_ERRORS = _register_counter(
 ARCHIVE_BYTES = _register_counter("kingbus_archive_bytes_total", "Bytes sent to the archive.")
 ARCHIVE_DELETED_FILES = _register_counter(
     "kingbus_archive_deleted_files_total",
-    "Files deleted from the archive because of their age or size.",
+    "Binlog files deleted from the archive because of its age or size limit.",
 )
 ARCHIVE_READ_BYTES = _register_counter(
-    "kingbus_archive_read_bytes_total", "Bytes of files read from the archive for dumps."
+    "kingbus_archive_read_bytes_total",
+    "Bytes of binlog files read from the archive to serve replicas.",
 )
 
 # These metrics describe the certificates that this node presents to clients, peers and sources.

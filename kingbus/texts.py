@@ -197,7 +197,7 @@ def unreadable(error: Exception) -> str:
     if isinstance(error, json.JSONDecodeError) and not error.doc:
         return "it is empty"
     if isinstance(error, json.JSONDecodeError | UnicodeDecodeError | RecursionError):
-        return "it is not JSON"
+        return "the content cannot be parsed, because it is not JSON"
     if isinstance(error, KeyError):
         return (
             f"it has no {escape_and_truncate(str(error.args[0]))}"
@@ -205,5 +205,5 @@ def unreadable(error: Exception) -> str:
             else "a value is missing"
         )
     if isinstance(error, TypeError | AttributeError | IndexError):
-        return "a value has another type"
+        return "a value has another type than expected in the JSON"
     return escape_and_truncate(str(error))

@@ -143,13 +143,18 @@ class ArchivedFile:
     def _decompress_chunk(self, number: int, data: bytes) -> bytes:
         stored = self.chunks[number]
         if len(data) != stored:
-            raise DamagedError(f"{self.key}: chunk {number} has {len(data)} bytes, not {stored}")
+            raise DamagedError(
+                f"the archived binlog file {self.key} is damaged: chunk {number} has {len(data)} "
+                f"bytes, not {stored}"
+            )
         try:
             chunk = decompress_chunk(data, self.compression, self.chunk_size(number))
         except DamagedError as error:
             raise DamagedError(f"{self.key}: {error}") from error
         if crc32(chunk) != self.crcs[number]:
-            raise DamagedError(f"{self.key}: chunk {number} is not what was archived")
+            raise DamagedError(
+                f"{self.key}: chunk {number} is not what was archived (its CRC32 checksum differs)"
+            )
         return chunk
 
     def encode(self) -> bytes:
@@ -201,7 +206,10 @@ class ArchivedFile:
         try:
             fields: dict[str, Any] = json.loads(data)
             if fields["version"] != ENTRY_FORMAT_VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
-                raise DamagedError(f"{key} has a format that this version does not know")
+                raise DamagedError(
+                    f"the archive's catalogue entry {key} has a format that this version of "
+                    "kingbus does not know"
+                )
             file = cls(
                 row=_file_row_from_fields(fields),
                 size=int(fields["size"]),
@@ -253,7 +261,10 @@ class ArchivedFile:
         fields = read_piece_header(store, key)
         try:
             if fields["version"] != ENTRY_FORMAT_VERSION:
-                raise DamagedError(f"{key} has a format that this version does not know")
+                raise DamagedError(
+                    f"the archive object {key} has a format that this version of kingbus does not "
+                    "know"
+                )
             if known is not None and known.row.served_name == pieces.name:
                 before = known.before
             elif pieces.last.start:

@@ -156,7 +156,7 @@ class Archiver:
         if reason := next(filter(None, reasons), self.key_error):
             return str(reason)
         return (
-            "the first reading of the catalogue has not finished"
+            "this node has not finished its first reading of the archive's catalogue"
             if catalogue.read_at is None
             else ""
         )
@@ -398,8 +398,8 @@ class Archiver:
         known = self._catalogue.entry(row.ordinal)
         if known is not None:
             raise ConflictError(
-                f"{known.entry_key} in {self._store.shown} belongs to another file than "
-                f"{held.served_name} here"
+                f"the catalogue entry {known.entry_key} in the archive {self._store.shown} "
+                f"belongs to another file than this node's {held.served_name}"
             )
         try:
             read = _LogReader(self._log, held.served_name)

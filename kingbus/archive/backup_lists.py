@@ -74,7 +74,7 @@ class BackupList:
         try:
             fields = json.loads(data)
             if fields.pop("crc") != _compute_json_checksum(fields):
-                raise ValueError("its checksum is wrong")
+                raise ValueError("the checksum of the backup list is wrong")
             return cls(
                 backups={
                     name: Backup(GtidSet.parse(each["gtids"]), int(each["time"]))

@@ -152,8 +152,8 @@ class BackupMirror:
             return keys, None
         if found.identity != self._log.state.drawn_identity:
             raise ConflictError(
-                f"{keys[-1]} in {self._store.shown} lists the backups of another cluster, so "
-                "nothing is deleted there"
+                f"{keys[-1]} in the archive {self._store.shown} lists the backups of another "
+                "cluster, so this cluster deletes no archived files there"
             )
         return keys, found
 

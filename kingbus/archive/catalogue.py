@@ -78,9 +78,10 @@ class Catalogue:
             # Report an archive that is suddenly empty as unavailable. Otherwise replicas would be
             # told that their files are purged, and would not reconnect.
             raise StoreError(
-                f"{self.store.shown} is empty, but it had {len(used)} files",
-                hint="check that its disk is mounted; if it was emptied on purpose, restart the"
-                " members",
+                f"the archive {self.store.shown} is empty, but it had {len(used)} files when this "
+                "node last read it",
+                hint="check that the archive's disk is mounted; if the archive was emptied "
+                "on purpose, restart the members",
             )
         # The store's listing may be incomplete, so each known entry that it omits is requested
         # individually.
@@ -191,7 +192,7 @@ class Catalogue:
         error, files = self.locked[max(self.locked)], self.files()
         readable = f"; {files[0].row.served_name} is the oldest that it can read" if files else ""
         raise FormerKeyError(
-            f"{error}, so this node cannot read its oldest files{readable}",
+            f"{error}, so this node cannot read its oldest files in the archive{readable}",
             error.key_id,
             hint="add that key to the key file, or ask only for later transactions",
         )

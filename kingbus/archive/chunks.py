@@ -36,12 +36,16 @@ def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
             # zstd ignores `max_output_size` if the frame states its own size, so check that size
             # first.
             if (stated := zstandard.frame_content_size(data)) > CHUNK_BYTES:
-                raise DamagedError(f"a chunk has {stated} bytes instead of {size}")
+                raise DamagedError(
+                    f"a chunk of an archived binlog file declares {stated} bytes instead of {size}"
+                )
             chunk = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES)
     except zstandard.ZstdError as error:
         raise DamagedError(f"a compressed chunk cannot be read: {error}") from error
     if len(chunk) != size:
-        raise DamagedError(f"a chunk has {len(chunk)} bytes instead of {size}")
+        raise DamagedError(
+            f"a chunk of an archived binlog file has {len(chunk)} bytes instead of {size}"
+        )
     return chunk
 
 
@@ -62,5 +66,6 @@ def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], 
             return use(again)
         except DamagedError:
             raise StoreError(
-                f"two readings of it differ, so the transfer is faulty: {error}"
+                "two readings of the same archive object returned different bytes, so the "
+                f"transfer is faulty: {error}"
             ) from error

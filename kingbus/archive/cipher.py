@@ -49,7 +49,9 @@ def read_key_id(start: bytes, name: str) -> str:
     unknown key.
     """
     if not _has_valid_header_crc(start):
-        raise DamagedError(f"{name}: its header is not what was archived")
+        raise DamagedError(
+            f"{name}: the encryption header of this archive object is damaged (wrong checksum)"
+        )
     return start[_HEADER_KEY_ID_SLICE].hex()
 
 
@@ -103,7 +105,8 @@ class ObjectCipher:
                 opened = self._siv.decrypt(block, self._associated_data(number))
             except InvalidTag:
                 raise DamagedError(
-                    f"{self._name}: block {number} is not what was archived"
+                    f"{self._name}: block {number} is not what was archived (the encrypted block "
+                    "failed authentication)"
                 ) from None
             found.append(memoryview(opened)[1:])
             if opened[0]:

@@ -123,7 +123,8 @@ class DirectoryStore:
             if not self._file(prefix).is_dir():
                 raise StoreError(
                     f"{self._file(prefix)} is no longer there",
-                    hint="Check that it is mounted; if it was emptied on purpose, create it.",
+                    hint="Check that the archive's disk is mounted; if the directory was "
+                    "deleted on purpose, create it again.",
                 )
 
     def _file(self, key: str) -> Path:

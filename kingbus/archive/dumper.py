@@ -115,7 +115,9 @@ class ArchiveDumper:
                 await self._dumper(request, sink=sink, progress=progress)
             return
         if not self._free:
-            raise _build_retryable_error("the limit of dumps from the archive is reached")
+            raise _build_retryable_error(
+                "this node already serves the maximum number of replicas from the archive"
+            )
         self._free -= 1
         try:
             await self._serve_from_archive(request, sink=sink, progress=progress)
@@ -169,7 +171,8 @@ class ArchiveDumper:
         if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
             return error
         return _build_retryable_error(
-            "the log was purged during the dump, which can continue from the archive"
+            "the binlog file being sent was purged from this node, but the replica can continue "
+            "from the archive"
         )
 
     async def _needs_archive(self, request: DumpRequest) -> bool:

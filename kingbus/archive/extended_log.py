@@ -246,7 +246,9 @@ class LogWithArchive:
         if index < ARCHIVED_ROW_INDEX_BASE:
             held = self._live.state.files
             if not held or index < held[0].first_index:
-                raise PurgedWhileReadingError("the part of the log that was being read is purged")
+                raise PurgedWhileReadingError(
+                    "the binlog file that was being read has been purged from this node"
+                )
             self._passed()
             return await self._live.read_rows(after_index, limit, join_after=join_after)
         if self._file is None:
@@ -280,7 +282,10 @@ class LogWithArchive:
             found = self._catalogue.file(ordinal)
             if found is not None and self._file.is_before(found.row, found.before):
                 return found
-        raise PurgedWhileReadingError(f"file {ordinal} is neither in the log nor in the archive")
+        raise PurgedWhileReadingError(
+            f"the binlog file with sequence number {ordinal} is neither in the log of this node "
+            "nor in the archive"
+        )
 
     async def _first_rows_in_log(self, limit: int) -> list[Row]:
         """Return the first index rows (one per batch of events) of the local binlog file that

@@ -116,7 +116,7 @@ class FileStream:
         """Return the remaining batches after all bytes have been fed. Raises DamagedError."""
         try:
             if self._packets.ends_inside_event:
-                raise self._damage_error("ends inside an event")
+                raise self._damage_error("the archived binlog file ends inside an event")
             self._stream.receive(self._packets.ending())
             rows = self._rows(self._stream.take(idle=True), is_last=True)
         except SourceError as error:
@@ -125,7 +125,8 @@ class FileStream:
             self._file.row.end_position
         ):
             raise self._damage_error(
-                "does not end at the position that its catalogue entry records"
+                "the archived binlog file does not end at the position that its catalogue entry "
+                "records"
             )
         return rows
 
@@ -242,7 +243,10 @@ class FilePackets:
                 unread[at + EVENT_SIZE_OFFSET : at + EVENT_SIZE_OFFSET + 4], "little"
             )
             if size < HEADER_BYTES:
-                raise self._damage_error(f"has an event of {size} bytes at {self._position}")
+                raise self._damage_error(
+                    f"has an event with the impossible size of {size} bytes at position "
+                    f"{self._position}"
+                )
             is_large = size + 1 >= PACKET_PAYLOAD_MAX
             if not is_large and len(unread) - at < size:
                 break

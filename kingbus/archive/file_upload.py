@@ -142,7 +142,10 @@ class _ExistingObjectComparison:
         found = self._store.get(self._key, self._at, len(data))
         if found != data:
             if self._store.get(self._key, self._at, len(data)) != found:
-                raise StoreError(f"{self._key} in {self._store.shown}: two readings of it differ")
+                raise StoreError(
+                    f"{self._key} in {self._store.shown}: two readings of this archive object "
+                    "returned different bytes"
+                )
             raise self._build_conflict_error()
         self._at += len(data)
         return False

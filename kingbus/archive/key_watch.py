@@ -52,8 +52,8 @@ class KeyWatch:
         """
         if names := ", ".join(self._too_old()):
             return (
-                f"the version on {names} cannot encrypt, and archives clear text when such a "
-                "member is the leader"
+                f"the version on {names} cannot encrypt the archive, and would upload binlog "
+                "files in clear text if such a member became the leader"
             )
         return ""
 

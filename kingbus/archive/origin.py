@@ -103,7 +103,9 @@ class Origin:
         given_up = str(GtidSet.parse(fields.get("gtids_given_up", "")))
         identity = int(fields.get("identity", "0"), 16)
         if not 0 <= identity < 1 << 64:
-            raise ValueError("the identity is out of range")
+            raise ValueError(
+                "the relay identity in an archived file's metadata is not an unsigned 64-bit number"
+            )
         return cls(source=source, names=names, given_up=given_up, identity=identity)
 
 

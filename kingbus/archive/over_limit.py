@@ -42,11 +42,18 @@ def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
                 "files of replicas seen within retain.replicas-for. To release the files once, "
                 f"even those that a disconnected replica still needs: `{purge}`"
             )
-            return f"the log still holds {name}", action, advice
+            return (
+                (
+                    f"the log still holds {name} on the nodes, so a deleted copy would be archived "
+                    "again"
+                ),
+                action,
+                advice,
+            )
         case "backup":
             forget = f"kingbus backup forget {quote_shell_word(name)}"
             return (
-                f"backup {name} cannot be rolled forward without them",
+                f"backup {name} needs these binlog files to be rolled forward",
                 f"register a newer backup if there is none, then run `{forget}`",
                 "",
             )
@@ -54,20 +61,38 @@ def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
             remove = f"kingbus recover remove {quote_shell_word(name)}"
             return (
                 f"recovery {name} needs them",
-                f"finish the recovery, or run `{remove}` if it is abandoned",
+                (
+                    f"finish the point-in-time recovery, or run `{remove}` if that recovery is "
+                    "abandoned"
+                ),
                 "",
             )
         case "reader":
-            return f"{name} is being read", "wait until the reader has finished, or stop it", ""
+            return (
+                f"{name} is being read",
+                (
+                    "wait until the replica, search or verification "
+                    "that reads the archived file has "
+                    "finished, or stop it"
+                ),
+                "",
+            )
         case "member":
             return (
-                "a member does not say which files it reads",
+                (
+                    "a member does not say which archived files it is reading, so none can be "
+                    "deleted safely"
+                ),
                 "start or reconnect the member that `kingbus status` shows as unreachable",
                 "",
             )
         case "key":
             return (
-                "older entries are encrypted with a key that this member lacks",
+                (
+                    "older archived files are encrypted with a "
+                    "key that is not in this member's key "
+                    "file"
+                ),
                 "copy the file in archive.encrypt.key-file from a member that has the key",
                 "",
             )

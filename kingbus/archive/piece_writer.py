@@ -244,8 +244,8 @@ class PieceWriter:
             is_same = there.endswith(own)
         if not is_same:
             raise ConflictError(
-                f"{known.key} in {self._store.shown} belongs to another file than "
-                f"{row.served_name} here"
+                f"{known.key} in {self._store.shown} belongs to another file: its content differs "
+                f"from this node's {row.served_name}"
             )
         self._compared.add(row.ordinal)
         return True
@@ -353,6 +353,10 @@ class PieceWriter:
                 not_needed.remove(key)
         except StoreError as error:
             if not self._has_warned:
-                _log.info("pieces of archived files cannot be removed", reason=error.explain())
+                _log.info(
+                    "cannot delete obsolete partial uploads (pieces) of binlog files from the "
+                    "archive",
+                    reason=error.explain(),
+                )
             self._has_warned = True
         self._not_needed = not_needed

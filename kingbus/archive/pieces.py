@@ -236,7 +236,9 @@ def decode_piece_object(found: bytes, key: str) -> bytes:
         content = json.loads(line)["content"]
         data = decompress_chunk(packed, str(content["compression"]), int(content["size"]))
         if crc32(data) != content["crc32"]:
-            raise DamagedError("it is not what was archived")
+            raise DamagedError(
+                "the checksum of the binlog data does not match the checksum stored at upload"
+            )
     except (ValueError, KeyError, TypeError) as error:
         raise DamagedError(f"{key} is not a piece of a file: {unreadable(error)}") from error
     except DamagedError as error:

@@ -134,6 +134,11 @@ class ArchiveReads:
             if error.is_down:
                 return set()
         except (KingbusError, ValueError, KeyError, TypeError) as error:
-            _log.debug("a member does not report what it reads", member=f"{member:x}", why=error)
+            _log.debug(
+                "a member does not report what it reads from the archive, which delays the "
+                "deletion of old files",
+                member=f"{member:x}",
+                why=error,
+            )
         silent_since = self._answered_at.setdefault(member, now)
         return set() if now - silent_since > MEMBER_SILENCE_SECONDS else None

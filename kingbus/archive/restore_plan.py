@@ -233,15 +233,15 @@ def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> 
     ways = []
     if after:
         ways.append(
-            f"--first-file {quote_shell_word(after[0].row.served_name)} "
-            "restores what comes after it"
+            f"--first-file {quote_shell_word(after[0].row.served_name)} restores only the part "
+            "that comes after the gap or damaged file"
         )
     if before:
         ways.append(
-            f"--last-file {quote_shell_word(before[-1].row.served_name)} "
-            "restores what comes before it"
+            f"--last-file {quote_shell_word(before[-1].row.served_name)} restores what comes "
+            "before it (only the older binlog files)"
         )
-    return "; ".join(ways) or "Nothing else is in the archive."
+    return "; ".join(ways) or "The archive has no other binlog file that could be restored."
 
 
 def damage_hint(plan: Plan, file: ArchivedFile) -> str:

@@ -271,7 +271,8 @@ class RestoredLog:
             )
         if state.executed != file.after:
             raise RestoreError(
-                f"{file.row.served_name} has other transactions than its entry in the archive",
+                f"{file.row.served_name} has other transactions than the archive's catalogue "
+                "records for that file",
                 hint=damage_hint(self._plan, file),
             )
 

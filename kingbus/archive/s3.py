@@ -140,7 +140,9 @@ class S3Store:
             while len(data) < end and (more := body.read(end - len(data))):
                 data += more
             if len(data) < end:
-                raise ValueError(f"the answer ended {end - len(data)} bytes before its end")
+                raise ValueError(
+                    f"the S3 response was truncated: {end - len(data)} bytes are missing"
+                )
 
     def put(self, key: str, data: bytes) -> None:
         with self._as_store_errors("PUT", key):
@@ -341,8 +343,8 @@ class S3Store:
         except NoCredentialsError:
             raise StoreError(
                 f"{place}: no credentials",
-                hint="name archive.access-key-file and archive.secret-key-file, or give this node "
-                "a role",
+                hint="set archive.access-key-file and archive.secret-key-file, or give this "
+                "node an IAM role with access to the bucket",
             ) from None
         except ClientError as error:
             raise StoreError(f"{place}: {_error_text(error)}") from None

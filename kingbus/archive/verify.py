@@ -45,7 +45,11 @@ def find_catalogue_faults(catalogue: Catalogue) -> Iterator[Fault]:
     for key, why in sorted(catalogue.damaged.items()):
         yield Fault(file=key, problem=why.removeprefix(key).lstrip(": "))
     for key, error in sorted(catalogue.locked.items()):
-        yield Fault(file=key, problem=f"needs key {error.key_id}, which is not in the key file")
+        yield Fault(
+            file=key,
+            problem=f"decrypting this object needs key {error.key_id}, which is not in the "
+            "archive's key file",
+        )
     yield from find_missing_files_and_gaps(catalogue.files(), objects)
     if isinstance(listed := read_newest_backup_list(catalogue.store), DamagedError):
         yield Fault(file=BACKUPS_KEY_PREFIX, problem=str(listed))
@@ -138,21 +142,30 @@ class FileCheck:
                 if pause is None:
                     raise DamagedError(f"cannot be read: {error}") from error
                 time.sleep(pause)
-        raise AssertionError("the last attempt returns or raises")
+        raise AssertionError(
+            "unreachable: the last attempt to read the chunk must have returned or raised"
+        )
 
     def _verify_whole_file(self, catalogue: Catalogue) -> None:
         if self._sum is not None and self._sum.hexdigest() != self.file.sha256:
-            raise DamagedError(f"{self.file.key} does not have the SHA-256 of its entry")
+            raise DamagedError(
+                f"the SHA-256 of {self.file.key} differs from the checksum recorded in the "
+                "archive's catalogue"
+            )
         size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
         if size != expected:
             raise DamagedError(f"{self.file.key} has {size} bytes, not {expected}")
         # Read the catalogue entry from the store again, because the cached copy may be old.
         entry = catalogue.read_entry(self.file.entry_key)
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
-            raise DamagedError(f"{self.file.entry_key} no longer has the checksums of its file")
+            raise DamagedError(
+                f"the catalogue entry {self.file.entry_key} no longer has the checksums of the "
+                "archived binlog file"
+            )
         if entry.notes and decode_search_notes(entry.notes) is None:
             raise DamagedError(
-                "the notes in its entry are damaged, which only slows searches: the file is intact"
+                "the search notes (tables and statements) in the file's catalogue entry are "
+                "damaged, which only slows searches: the file is intact"
             )
 
 

@@ -176,7 +176,9 @@ class OutsideTransactionError(InconsistentTransactionError):
     """
 
     def __init__(self, event: int, *, behind_transaction: bool) -> None:
-        super().__init__("an event that belongs in a transaction is outside of any")
+        super().__init__(
+            "a binlog event that belongs in a transaction appeared between transactions"
+        )
         self.event = event
         self.behind_transaction = behind_transaction
 

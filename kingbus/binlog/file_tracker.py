@@ -67,7 +67,8 @@ class FileTracker:
                 raise DumpStartsMidFileError(rotate.file_name, rotate.position)
             if rotate.position != FIRST_EVENT_POSITION:
                 raise MalformedStreamError(
-                    f"the source continues with {rotate.file_name} at position {rotate.position}"
+                    f"the source switched to binlog file {rotate.file_name} at position "
+                    f"{rotate.position} instead of at the file's start"
                 )
         state.file = rotate.file_name
         state.cursor = self._rotated_to = rotate.position
@@ -79,7 +80,8 @@ class FileTracker:
         state = self._state
         if rotate.file_name == state.file:
             raise MalformedStreamError(
-                f"the source rotates to {rotate.file_name} at {rotate.position}, {state.place()}"
+                f"the source sent a ROTATE within the current file {rotate.file_name}, to "
+                f"position {rotate.position}, {state.place()}"
             )
         if state.expects_description:
             raise MalformedStreamError(f"{state.file} has no FORMAT_DESCRIPTION event")
@@ -139,7 +141,10 @@ class FileTracker:
             self._batches.drop(stop)
             return
         if self._created_expected is not None:
-            raise MalformedStreamError(f"the source sends {state.file} again")
+            raise MalformedStreamError(
+                f"the source is sending binlog file {state.file} again, although the relay has "
+                "already stored that file"
+            )
         assert not self._batches.builder.packets
         self._batches.begin()
         self._batches.builder.file_start = FileStart(

@@ -247,7 +247,10 @@ class IngestStream:
             and state.cursor < state.held_end
             and not state.expects_description
         ):
-            return state.held.differs(f"the relay's last transaction is not there: {error}")
+            return state.held.differs(
+                "the source's binlog file does not have the relay's last transaction at the "
+                f"expected position: {error}"
+            )
         return error
 
     def _record_failure(self, error: SourceError) -> None:

@@ -114,7 +114,10 @@ def _build_dummy_event(event: BytesLike, *, crc: bool) -> bytes:
     changed = _copy_with_type(event, EventType.QUERY, crc=crc)
     size = len(changed)
     if size < _USER_VAR_BYTES_MIN:
-        raise MalformedEventError(f"an event of {len(event)} bytes cannot be replaced")
+        raise MalformedEventError(
+            f"an event of {len(event)} bytes is too short to be replaced by a dummy event for an "
+            "older replica"
+        )
     if size < _QUERY_BYTES_MIN:
         changed[_EVENT_TYPE_OFFSET] = EventType.USER_VAR
         name = _DUMMY_VARIABLE[: size - (_USER_VAR_BYTES_MIN - 1)]

@@ -88,8 +88,8 @@ class DomainTracker:
             )
         if not self._may_fall:
             raise SequenceOutOfOrderError(
-                f"the source sends {sent} after number {highest} of its domain, {place}, which not "
-                "all members can serve"
+                f"the source sends GTID {sent} after sequence number {highest} of the same "
+                f"domain, {place}, which not all members can serve"
             )
 
     def lacks(self, listed: GtidSet, last: Position) -> bool:

@@ -210,7 +210,9 @@ class PacketScanner:
                 self._files.gtid_list(event)
             self._runs.parse(np.array([at]), np.array([stop]))
             if self._head_only and header.type in {EventType.PREVIOUS_GTIDS, EventType.GTID_LIST}:
-                raise FileHeadReceivedError(f"the head of {state.file} was received")
+                raise FileHeadReceivedError(
+                    f"the requested first events of binlog file {state.file} were received"
+                )
 
     def _handle_start_encryption(
         self, at: int, stop: int, header: EventHeader, event: memoryview

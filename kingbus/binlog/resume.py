@@ -129,8 +129,9 @@ class StoredPartChecker:
         resume = self._resume
         if position > resume.position and not resume.may_repeat:
             raise self.differs(
-                f"the relay's transactions end at position {position} of the source's "
-                f"{resume.file_name}, and at {resume.position} of the relay's"
+                "the binlog files differ: the transactions that the relay has end at position "
+                f"{position} of the source's {resume.file_name}, but at {resume.position} of the "
+                "relay's copy"
             )
 
     def check_events_are_stored(
@@ -145,8 +146,8 @@ class StoredPartChecker:
         resume, classes = self._resume, CLASS_OF_TYPE[types]
         if ends[-1] > resume.position:
             raise self.differs(
-                f"at the source, position {resume.position} of {resume.file_name} lies inside an "
-                "event, and the relay's last event ends there"
+                f"the binlog files differ: at the source, position {resume.position} of "
+                f"{resume.file_name} lies inside an event, but the relay's last event ends there"
             )
         unproven = (classes != EventClass.FILE) & (classes != EventClass.IGNORE)
         # An INCIDENT event needs special handling, because it may stand alone without a GTID.
@@ -175,8 +176,8 @@ class StoredPartChecker:
             if not resume.executed.contains_run(run.uuid, run.tag, run.first, run.last):
                 raise self.differs(
                     f"the relay has {resume.file_name} up to {resume.position}, but lacks "
-                    f"{format_gtid(run.uuid, run.tag, run.last)}, which begins before that at the "
-                    "source"
+                    f"{format_gtid(run.uuid, run.tag, run.last)}, which begins before that "
+                    "position in the source's file of that name"
                 )
 
     def check_first_new_event(self, type_: int) -> None:
@@ -188,8 +189,9 @@ class StoredPartChecker:
         resume = self._resume
         if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
             raise self.differs(
-                f"at the source, position {resume.position} of {resume.file_name} lies inside a "
-                "transaction, and the relay's last one ends there"
+                f"the binlog files differ: at the source, position {resume.position} of "
+                f"{resume.file_name} lies inside a transaction, but the relay's last transaction "
+                "ends there"
             )
 
     def compare(self, starts: IndexArray, ends: IndexArray, crc_of: Callable[[int], int]) -> None:

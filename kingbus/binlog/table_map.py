@@ -112,11 +112,15 @@ def decompress_mariadb_data(
     size = int.from_bytes(data[at + 1 : begin])
     size = size if head is None else min(size, head)
     if size > bytes_max:
-        raise MalformedEventError(f"{size} bytes are too many to be decompressed")
+        raise MalformedEventError(
+            f"the compressed event's {size} bytes are too many to be decompressed"
+        )
     try:
         plain = zlib.decompressobj().decompress(data[begin:], size + 1)
     except zlib.error as error:
-        raise MalformedEventError(f"its data cannot be decompressed: {error}") from error
+        raise MalformedEventError(f"the event's data cannot be decompressed: {error}") from error
     if strict and len(plain) != size:
-        raise MalformedEventError(f"its data does not have {size} bytes as announced")
+        raise MalformedEventError(
+            f"the event's decompressed data does not have {size} bytes as announced"
+        )
     return plain

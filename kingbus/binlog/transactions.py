@@ -209,8 +209,9 @@ class TransactionTracker:
                 continue
             if self._executed.overlaps_run(run.uuid, run.tag, run.first, run.last):
                 raise InconsistentTransactionError(
-                    f"the source sends {format_gtid(run.uuid, run.tag, run.first)} or a "
-                    f"later one up to number {run.last} again, {place}"
+                    "the source sends a transaction again that the relay already has: "
+                    f"{format_gtid(run.uuid, run.tag, run.first)} or a later one up to number "
+                    f"{run.last}, {place}"
                 )
             self._executed.add(run.uuid, run.tag, run.first, run.last)
         return falls

@@ -23,7 +23,12 @@ _AUDIT_TABLE_COLUMNS = {
 
 def audit(
     limit: Annotated[
-        int, typer.Option("--limit", parser=option_values.count, help="Number of newest lines.")
+        int,
+        typer.Option(
+            "--limit",
+            parser=option_values.count,
+            help="Show this many of the newest audit log entries.",
+        ),
     ] = 50,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -84,7 +84,10 @@ def list_backups(
         _print_backups(backups, as_json=as_json)
         archive = None if all(each["complete"] for each in backups) else api.get_archive()
     if archive is not None and archive["error"]:
-        complain(f"kingbus: the archive may have what seems to be missing: {archive['error']}")
+        complain(
+            "kingbus: a backup shown as incomplete may still have its binlog files in the "
+            f"archive, which reports an error: {archive['error']}"
+        )
 
 
 @backup_group.command()

@@ -62,7 +62,11 @@ def list_channels(
 def bind(
     user: Annotated[str, typer.Argument(metavar="USER", help="A user made by CREATE USER.")],
     channel: Annotated[
-        str, typer.Option("--channel", help="Name of the channel (default: bind the user to none).")
+        str,
+        typer.Option(
+            "--channel",
+            help="The replication channel to limit the user to (default: remove the limit).",
+        ),
     ] = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -77,7 +81,11 @@ def bind(
 def remove(
     name: ChannelNameArgument,
     force: Annotated[
-        bool, typer.Option("--force", help="Remove it even if replicas are attached; they stop.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Remove the channel even if replicas are attached; their replication stops.",
+        ),
     ] = False,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -68,16 +68,16 @@ def set_instance(
             metavar="N",
             min=0,
             max=100,
-            help="Among the candidates that are ready, a guard takes the one with the highest. "
-            "A server starts with 50.",
+            help="Failover priority: among the servers that are ready, a guard promotes the "
+            "one with the highest. A server starts with 50.",
         ),
     ] = None,
     approve: Annotated[
         bool,
         typer.Option(
             "--approve",
-            help="Let guards log in at this address, which need not be recorded yet. This takes "
-            "the role admin.",
+            help="Let failover guards log in to the server at this address, which need not "
+            "be recorded yet. This option requires the role admin.",
         ),
     ] = False,
     channel: Channel = "",
@@ -92,7 +92,7 @@ def set_instance(
         try:
             if approve:
                 api.put_instances_approval({"address": address}, channel=channel)
-                say(f"guards may log in at {address}")
+                say(f"failover guards may log in at {address} from now on")
             if priority is not None:
                 api.put_instances({"address": address, "priority": priority}, channel=channel)
                 say(f"{address} has the priority {priority}")
@@ -125,4 +125,4 @@ def remove(
                 # attached or never was, which is harmless.
                 with suppress(AdminApiError):
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
-    say(f"removed {server} from the instances")
+    say(f"removed {server} from the instances (the cluster's list of database servers)")

@@ -34,7 +34,7 @@ _RelayCaOption = Annotated[
     typer.Option(
         "--relay-ca",
         metavar="PATH",
-        help="File on that server with which it verifies the relay's certificate.",
+        help="CA file on the new replica with which the replica verifies the relay's certificate.",
     ),
 ]
 
@@ -83,8 +83,9 @@ def seed(
         typer.Option(
             "--from",
             metavar="HOST:PORT",
-            help="The server to copy (default: a replica that could be promoted, otherwise the "
-            "source). The copy of a suspect server is suspect too.",
+            help="The server to copy from (default: a replica that could be promoted, "
+            "otherwise the source). If its rows may differ from the source's, the copy is "
+            "suspect too.",
         ),
     ] = "",
     command: Annotated[

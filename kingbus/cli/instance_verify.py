@@ -34,8 +34,9 @@ def verify(
         typer.Option(
             "--tables",
             metavar="PATTERNS",
-            help="Compare only these tables, such as 'shop.*,!shop.sessions'. Such a run never "
-            "clears the mark of a suspect server.",
+            help="Compare only these tables, such as 'shop.*,!shop.sessions'. A server that "
+            "is marked as suspect (its rows may differ) stays marked after such a partial "
+            "check.",
         ),
     ] = None,
     target_password_file: TargetPasswordFile = None,

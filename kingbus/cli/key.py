@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 0.1
 
 key_group = typer.Typer(
-    name="key", help="The cluster key, which seals passwords in the log.", no_args_is_help=True
+    name="key",
+    help="Rotate the cluster key, which encrypts the stored passwords.",
+    no_args_is_help=True,
 )
 
 ForceRotationOption = Annotated[
@@ -90,4 +92,4 @@ def rotate_key(
             "warns until then",
         )
     if not as_json:
-        say(f"the cluster has key {changed['key_id']}")
+        say(f"the rotation is complete: the cluster has key {changed['key_id']}")

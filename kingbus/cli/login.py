@@ -39,7 +39,11 @@ def login(
     url: Annotated[str, typer.Argument(help="Admin URL of any member.")] = "",
     config: Annotated[
         Path | None,
-        typer.Option("--config", help="Use URL, authority and token of this machine's node."),
+        typer.Option(
+            "--config",
+            help="Take the admin URL, CA and token from the local node with this configuration "
+            "file.",
+        ),
     ] = None,
     fingerprint: Annotated[
         str,
@@ -119,7 +123,11 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
     )
     known = dict(each_first)
     found = _confirm_fingerprint(url, list(known), fingerprint)
-    tls = replace(tls, authorities=known[found], origin="the authority with this fingerprint")
+    tls = replace(
+        tls,
+        authorities=known[found],
+        origin="the certificate authority with the confirmed fingerprint",
+    )
     with AdminClient(url, tls=tls) as api:
         return _trust_cluster_ca(tls, api.get_authority())
 
@@ -160,7 +168,8 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
     if expected:
         if expected not in found:
             raise UsageError(
-                f"--fingerprint: the authority of {url} has {found[0]}",
+                f"--fingerprint: the authority of {url} has {found[0]} as its fingerprint, which "
+                "does not match",
                 hint="another server may be answering; compare with `kingbus ca show` on a member",
             )
         return expected
@@ -171,7 +180,9 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
             "member",
         )
     complain(f"The cluster's authority has the fingerprint {found[0]}.")
-    if not typer.confirm("Does `kingbus ca show` on a member print the same?", err=True):
+    if not typer.confirm(
+        "Does `kingbus ca show` on a cluster member print the same fingerprint?", err=True
+    ):
         raise typer.Abort
     return found[0]
 

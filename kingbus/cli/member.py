@@ -104,7 +104,9 @@ def add(
         steps = [_start_new_member_step(name), listen]
         if learner:
             promotion = f"kingbus member promote {format_shell_arguments(name)}"
-            steps.append(f"if it is to vote, once it has caught up: `{promotion}`")
+            steps.append(
+                f"if the learner is to vote, promote it once it has caught up: `{promotion}`"
+            )
         print_remaining_steps(steps)
 
 
@@ -159,7 +161,8 @@ def remove(
 def replace(
     name: MemberNameArgument,
     new_name: Annotated[
-        str | None, typer.Argument(help="Name of another new member, or of a learner.")
+        str | None,
+        typer.Argument(help="Name of the replacement: a new member or an existing learner."),
     ] = None,
     peer_url: Annotated[
         str | None, typer.Option("--peer-url", help="Where the other members reach a new member.")
@@ -199,7 +202,10 @@ def _steps_after_replacing(
         found = next((member for member in members if member["name"] == successor), None)
     if new_name is None:
         address = f", but with peer-url {peer_url}" if peer_url else ""
-        yield f"start its node on an empty data directory, configured as before{address}"
+        yield (
+            "start its node on an empty data directory, with the replaced member's "
+            f"configuration{address}"
+        )
     elif found is None or not found["isUp"]:
         yield _start_new_member_step(new_name)
     # A replacement inherits the listener only if it has the same name and the old member was not
@@ -208,8 +214,8 @@ def _steps_after_replacing(
         yield f"if `kingbus status` shows no listener for {successor}: {START_LISTENER_COMMAND}"
     elif not found["listener"]:
         yield (
-            "It has no listener for replicas, unless its "
-            f"configuration has one: {START_LISTENER_COMMAND}"
+            "It has no listener for replicas; unless the new member's configuration has one, "
+            f"start one: {START_LISTENER_COMMAND}"
         )
     if new_name is not None:
         yield from _steps_after_removing(name)

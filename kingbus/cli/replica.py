@@ -48,14 +48,18 @@ def sql(
     ] = "",
     tls: Annotated[
         bool,
-        typer.Option("--tls", help="For users and nodes that require TLS; not needed for MySQL 9."),
+        typer.Option(
+            "--tls",
+            help="Connect with TLS, for users and nodes that require it; not needed for MySQL 9.",
+        ),
     ] = False,
     net_timeout: Annotated[
         str,
         typer.Option(
             "--net-timeout",
-            help="Give up a silent node after this time (3s), instead of the replica's own minute. "
-            "It applies to all sources of the replica.",
+            help="Make the replica reconnect if a node is silent for this long, such as 3s, "
+            "instead of its default minute. The setting applies to all sources of the "
+            "replica.",
         ),
     ] = "",
     channel: Channel = "",
@@ -105,7 +109,10 @@ def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
     lost = [old["mysql_addr"] for old in source.get("retired", ()) if old.get("awaits_rejoin")]
     if names := ", ".join(filter(None, lost)):
         rejoin = "`kingbus source rejoin HOST:PORT --as USER`"
-        yield f"a former source ({names}) needs more than this: {rejoin}"
+        yield (
+            f"a former source ({names}) needs more than these statements to become a replica "
+            f"safely: {rejoin}"
+        )
     if (source.get("source_semi_sync") or {}).get("enabled") == "ON" and not source["semi_sync"]:
         yield (
             "the source has semi-sync on, and the relay does not "
@@ -119,7 +126,8 @@ def forget(
         str,
         typer.Argument(
             metavar="REPLICA",
-            help="The replica's uuid, or its host if no other replica there is away.",
+            help="The replica's server_uuid, or its host if no other replica on that host is "
+            "away (disconnected).",
         ),
     ],
     channel: Channel = "",
@@ -138,7 +146,10 @@ def forget(
             if each["channel"] == channel and each["host"] == replica
         ]
         if len(away) > 1:
-            raise UsageError(f"several replicas at {replica} are away: {', '.join(away)}")
+            raise UsageError(
+                f"several replicas at {replica} are away (disconnected), so name one by its uuid: "
+                f"{', '.join(away)}"
+            )
         api.delete_replicas({"uuid": (away or [replica])[0]}, channel=channel)
     say(f"{replica} is forgotten")
 
@@ -168,14 +179,17 @@ def _build_attach_statements(
         replica_version += ".0"
     named = parse_server_version(replica_version)
     if replica_version and not (named.numbers or named.is_mariadb):
-        raise UsageError(f"--replica-version {replica_version} is no version", hint=_VERSION_HINT)
+        raise UsageError(
+            f"--replica-version {replica_version} is no version of MySQL or MariaDB",
+            hint=_VERSION_HINT,
+        )
     if replica_version == "8.0":
-        complain(f"kingbus: 8.0 is taken as its first release; {_VERSION_HINT}")
+        complain(f"kingbus: --replica-version 8.0 is taken as its first release; {_VERSION_HINT}")
     version = replica_version or sources["version"]
     if parse_server_version(version).is_mariadb and sources["flavor"] != MARIADB:
         raise UsageError(
             "MariaDB does not know the GTIDs of a MySQL source",
-            hint="attach it by file and position, as its backup names them",
+            hint="attach the replica by the binlog file and position that its backup records",
         )
     dialect = Dialect.of(sources["flavor"] or MYSQL, version)
     if net_timeout is not None and net_timeout < 1:
@@ -184,8 +198,9 @@ def _build_attach_statements(
         raise UsageError(f"MySQL {version} replicates from one source only")
     if not dialect.has_source_lists:
         complain(
-            "kingbus: this version has no source lists: change the node manually, or use a DNS "
-            "name or load balancer that leads to available nodes"
+            "kingbus: this version has no source lists, so the replica cannot switch nodes by "
+            "itself: change the node manually, or use a DNS name or load balancer that leads to "
+            "available nodes"
         )
     return attaching(
         sources,

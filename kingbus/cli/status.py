@@ -260,7 +260,10 @@ def _print_status_report(report: Report, findings: Sequence[Finding], *, verbose
     else:
         say("none")
     if attached_replicas(report):
-        say("Sent does not mean applied: the --replica-user of `kingbus doctor` checks that.")
+        say(
+            "Sent does not mean applied: to check which transactions the replicas have applied, "
+            "run `kingbus doctor` with --replica-user."
+        )
     recoveries = report["node"].get("recoveries", [])
     if recoveries:
         say("", "RECOVERIES")

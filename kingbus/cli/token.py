@@ -30,7 +30,11 @@ def create(
         str, typer.Option("--ttl", metavar="DURATION", help="How long the token is valid.")
     ] = "1h",
     learner: Annotated[
-        bool, typer.Option("--learner", help="The node that joins with it stays a learner.")
+        bool,
+        typer.Option(
+            "--learner",
+            help="Create a token such that the node that joins with it stays a non-voting learner.",
+        ),
     ] = False,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -60,7 +60,7 @@ QueriesAsOption = Annotated[
     typer.Option(
         "--queries-as",
         metavar="SOURCE_USER",
-        help="Pass the user's statements on to the source, as this account.",
+        help="Forward the user's SQL queries to the source, logged in there as this account.",
     ),
 ]
 QueriesPasswordFile = Annotated[
@@ -161,8 +161,8 @@ def change(
     _print_account_warnings(account)
     if tables or all_tables:
         complain(
-            "kingbus: this user's readers continue where they are, so they need a fresh copy of "
-            "any table that was left out until now"
+            "kingbus: this user's replicas and connectors continue from their current position, "
+            "so they need a fresh copy of any table that was filtered out until now"
         )
     if role == "replication" and not new_password and password_file is None:
         complain(
@@ -257,7 +257,7 @@ def _deliver_password(
             )
             raise KingbusError(
                 f"the password was set, but cannot be written to {to}: {error.strerror}",
-                hint=f"create another one: kingbus user set {arguments}",
+                hint=f"create another password: kingbus user set {arguments}",
             ) from error
     if as_json:
         show_json(account)

@@ -21,7 +21,8 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
             ConfigProblem(
                 key="election-timeout",
                 message="must be at least 5 x heartbeat-interval "
-                f"({format_duration(config.heartbeat_interval)})",
+                f"({format_duration(config.heartbeat_interval)}), to avoid needless leader "
+                "elections",
                 got=format_duration(config.election_timeout),
             ),
         )
@@ -35,7 +36,8 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
             ("reserve-data-size", "segment-size"),
             ConfigProblem(
                 key="reserve-data-size",
-                message=f"must hold at least 2 segments of {format_size(segment)}",
+                message=f"must hold at least 2 segments of {format_size(segment)}, the size "
+                "of one Raft log file",
                 got=config.reserve_data_size,
             ),
         )
@@ -59,10 +61,20 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
     if config.server is not None and config.server.addr is not None and not config.server.user:
         yield (
             ("server",),
-            ConfigProblem(key="server.user", message="is needed with server.addr"),
+            ConfigProblem(
+                key="server.user",
+                message="is needed with server.addr, as the user that replicas log in as",
+            ),
         )
     if config.server is not None and config.server.addr is None and config.server.user:
-        yield ("server",), ConfigProblem(key="server.addr", message="is needed with server.user")
+        yield (
+            ("server",),
+            ConfigProblem(
+                key="server.addr",
+                message="is needed with server.user, as the address "
+                "on which to listen for replicas",
+            ),
+        )
     if config.archive is not None and config.archive.endpoint and not config.archive.is_s3:
         yield (
             ("archive",),
@@ -71,7 +83,11 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
     if config.auth.read_token_file is not None and config.auth.token_file is None:
         yield (
             ("auth",),
-            ConfigProblem(key="auth.token-file", message="is needed with auth.read-token-file"),
+            ConfigProblem(
+                key="auth.token-file",
+                message="is needed with auth.read-token-file, because a read-only token requires "
+                "an admin token too",
+            ),
         )
     yield from _check_distinct_ports(config)
 
@@ -85,7 +101,8 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Co
         yield (
             keys,
             ConfigProblem(
-                key="initial-cluster", message=f"does not name this node ({config.name})"
+                key="initial-cluster",
+                message=f"does not name this node ({config.name}) among the cluster's members",
             ),
         )
     elif str(config.peer_url) not in members[config.name]:
@@ -93,7 +110,8 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Co
             keys,
             ConfigProblem(
                 key="initial-cluster",
-                message=f"gives this node another URL than peer-url ({config.peer_url})",
+                message="lists another URL for this node than the node's peer-url "
+                f"({config.peer_url})",
                 got=", ".join(members[config.name]),
             ),
         )
@@ -104,7 +122,10 @@ def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], Co
     if changed and config.at_rest.compress == "none":
         yield (
             ("at-rest",),
-            ConfigProblem(key="at-rest.level", message="is only for compress: zstd"),
+            ConfigProblem(
+                key="at-rest.level",
+                message="is only for compress: zstd, but at-rest.compress is none",
+            ),
         )
     if config.at_rest.encrypt == "none":
         return
@@ -115,8 +136,8 @@ def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], Co
             keys,
             ConfigProblem(
                 key="at-rest.encrypt",
-                message="needs cluster-key-file: the key that the cluster makes for itself is kept "
-                "in data-dir, next to the log that it would seal",
+                message="needs cluster-key-file: otherwise the encryption key would be kept "
+                "in data-dir, next to the log that it encrypts",
             ),
         )
     elif file.resolve().is_relative_to(config.data_dir.resolve()):
@@ -124,7 +145,8 @@ def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], Co
             keys,
             ConfigProblem(
                 key="cluster-key-file",
-                message="must not be in data-dir, next to what at-rest.encrypt seals with it",
+                message="must not be in data-dir, next to the log that at-rest.encrypt "
+                "encrypts with it",
                 got=str(file),
             ),
         )
@@ -153,17 +175,33 @@ def _check_source_section(
     if not source.addresses:
         yield ("source",), ConfigProblem(key="source.addr", message="is needed")
     if source.addr is not None and source.addrs:
-        yield ("source",), ConfigProblem(key="source.addrs", message="give addr or addrs, not both")
+        yield (
+            ("source",),
+            ConfigProblem(
+                key="source.addrs", message="give the source's address in addr or addrs, not both"
+            ),
+        )
     if not source.user:
         yield ("source",), ConfigProblem(key="source.user", message="is needed")
     if source.tls is not None and config.tls.source is not None:
         yield (
             ("source", "tls"),
-            ConfigProblem(key="tls.source", message="must not be set together with source.tls"),
+            ConfigProblem(
+                key="tls.source",
+                message="must not be set together with source.tls, because both configure TLS to "
+                "the source",
+            ),
         )
     tls = config.tls_of(source)
     if (tls.cert is None) != (tls.key is None):
-        yield ("source", "tls"), ConfigProblem(key="source.tls", message="cert and key go together")
+        yield (
+            ("source", "tls"),
+            ConfigProblem(
+                key="source.tls",
+                message="cert and key go together: set both the client certificate and its key, or "
+                "neither",
+            ),
+        )
     if tls.mode in {"verify-ca", "verify-identity"} and tls.ca is None:
         yield (
             ("source", "tls"),
@@ -222,5 +260,10 @@ def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], Con
         if other != key:
             yield (
                 (key.split(".", maxsplit=1)[0], other.split(".", maxsplit=1)[0]),
-                ConfigProblem(key=key, message=f"is also the address of {other}", got=str(address)),
+                ConfigProblem(
+                    key=key,
+                    message=f"is also the address of {other}, and two listeners cannot share an "
+                    "address",
+                    got=str(address),
+                ),
             )

@@ -91,7 +91,10 @@ class Credentials:
         if self.peer_pair is None or self.peer_authorities is None:
             return
         if refusal := self.peer_authorities.value.refusal(self.peer_pair.value):
-            yield f"tls.peer: {refusal}; members with the same tls.peer.ca refuse it"
+            yield (
+                f"tls.peer: {refusal}; members with the same tls.peer.ca refuse this node's "
+                "certificate"
+            )
 
 
 def read_credentials(
@@ -221,13 +224,16 @@ def _load_archive_keys(config: Config, problems: list[ConfigProblem]) -> Cluster
 def _password_warning(secret: str) -> str:
     """Describe anything in a password that is allowed but probably unintended, or return ""."""
     if not secret:
-        return "is empty, so no password is used"
+        return "is empty, so no password is used to log in"
     if secret != secret.strip():
-        return "has a space at the start or end of its line, which counts as part of the password"
+        return (
+            "has a space at the start or end of its first line, which counts as part of the "
+            "password"
+        )
     if len(secret) > 1 and {secret[0], secret[-1]} <= set("\"'\u2018\u2019\u201c\u201d"):
-        return "has quotes around its line, which count as part of the secret"
+        return "has quotes around its first line, which count as part of the password or token"
     if not secret.isprintable():
-        return "has an invisible character, which counts as part of the password"
+        return "has an invisible character in its first line, which counts as part of the password"
     return ""
 
 

@@ -80,7 +80,8 @@ def parse_text(text: str, *, joins: bool = False, check: Check | None = None) ->
             [
                 ConfigProblem(
                     key="the file",
-                    message="must have lines of `key: value`, with a plain space after the colon",
+                    message="the configuration must consist of `key: value` lines, with a "
+                    "plain space after the colon",
                 )
             ]
         )

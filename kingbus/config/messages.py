@@ -29,7 +29,11 @@ def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
                     path[:-1], path[-1], has_value=detail["input"] is not None
                 )
             case "model_type" | "model_attributes_type":
-                yield ConfigProblem(key=key, message="must be a section of keys and values")
+                yield ConfigProblem(
+                    key=key,
+                    message="this setting must be a YAML section with `key: value` lines "
+                    "indented below it",
+                )
             case _:
                 got = _value_to_show(key, detail["input"])
                 yield ConfigProblem(key=key, message=describe_invalid_value(detail), got=got)

@@ -63,7 +63,7 @@ def read_name(value: object) -> str:
 def read_duration(value: object, *, needs_unit: bool = False) -> float:
     seconds = parse_duration(value, needs_unit=needs_unit)
     if seconds <= 0:
-        raise ValueError("must be more than 0")
+        raise ValueError("the duration must be more than 0")
     return seconds
 
 
@@ -84,7 +84,7 @@ def read_duration_or_off(value: object) -> float | None:
     """Read a duration of at least a second, or return None for `off` and for 0."""
     seconds = 0 if is_off(value) else parse_duration(value)
     if 0 < seconds < 1:
-        raise ValueError("must be at least 1s, or off")
+        raise ValueError("the duration must be at least 1s, or off")
     return seconds or None
 
 
@@ -94,7 +94,7 @@ def read_batch_interval(value: object) -> float:
         return 0.0
     seconds = read_duration_with_unit(value)
     if seconds > parse_duration(longest := "100ms"):
-        raise ValueError(f"must be at most {longest}")
+        raise ValueError(f"the batch interval must be at most {longest}")
     return seconds
 
 
@@ -131,7 +131,9 @@ def read_listener_address(value: object) -> Address:
 
 def read_source_address(value: object, *, any_host: bool = False) -> Address:
     if isinstance(value, list) or (isinstance(value, str) and "," in value):
-        raise ValueError("must be one HOST:PORT; several go into addrs")
+        raise ValueError(
+            "the source address must be one HOST:PORT; list several addresses under the key addrs"
+        )
     return _require_port(_read_address(value, port=SOURCE_PORT, any_host=any_host))
 
 
@@ -145,7 +147,7 @@ def read_advertised_address(value: object) -> Address | None:
         text = f"[{text.strip('[]')}]:0" if ":" in text else f"{text}:0"
     address = _read_address(text, port=0)
     if not re.fullmatch(_HOST_PATTERN, address.host):
-        raise ValueError("must be HOST or HOST:PORT")
+        raise ValueError("the advertised address must be HOST or HOST:PORT")
     if address.is_wildcard:
         raise ValueError("must be an address that replicas can reach, not a wildcard")
     return address
@@ -169,7 +171,7 @@ def read_hosts(value: object) -> tuple[str, ...]:
     hosts = tuple(parse_list(value))
     for host in hosts:
         if not re.fullmatch(_HOST_PATTERN, host) or not is_valid_host(host):
-            raise ValueError(f"{quote_unless_password(host)} is not a host name or an address")
+            raise ValueError(f"{quote_unless_password(host)} is not a host name or an IP address")
     return hosts
 
 
@@ -188,10 +190,10 @@ def read_size(bare_unit: int, size_max: int = SIZE_BYTES_MAX) -> Callable[[objec
     def convert(value: object) -> int:
         size = parse_size(value, bare_unit=bare_unit)
         if size <= 0:
-            raise ValueError("must be more than 0")
+            raise ValueError("the size must be more than 0")
         if size > size_max:
             unit = "; a number without a unit is in GB" if bare_unit == GIGABYTE else ""
-            raise ValueError(f"must be at most {format_size(size_max)}{unit}")
+            raise ValueError(f"the size must be at most {format_size(size_max)}{unit}")
         return size
 
     return convert
@@ -204,13 +206,13 @@ def read_optional_size(value: object) -> int | None:
 def read_path(value: object) -> Path:
     text = read_text(value)
     if not text:
-        raise ValueError("must not be empty")
+        raise ValueError("the path must not be empty")
     if "\0" in text:
-        raise ValueError("no file can have this name")
+        raise ValueError("the path contains a NUL character, so no file can have this name")
     try:
         return Path(text).expanduser()
     except RuntimeError:
-        raise ValueError("begins with ~, but that home directory is not known") from None
+        raise ValueError("the path begins with ~, but that home directory is not known") from None
 
 
 def read_optional_path(value: object) -> Path | None:
@@ -231,7 +233,9 @@ def read_initial_cluster(value: object) -> Members:
         return ()
     parts = [each for part in _flatten_member_entries(value) for each in parse_list(part)]
     if any("@" in part.partition("://")[2] or ("@" in part and "=" not in part) for part in parts):
-        raise ValueError("each part is name=http://HOST:PORT, without a user or a password")
+        raise ValueError(
+            "each member must be written as name=http://HOST:PORT, without a user or a password"
+        )
     try:
         members = parse_initial_cluster(",".join(re.sub(r"\s*=\s*", "=", part) for part in parts))
     except ConfigError as error:
@@ -280,10 +284,10 @@ def read_archive_target(value: object) -> str:
         text = unquote(text[len("file://") :])
     if not text.startswith("s3://"):
         if "://" in text or not Path(text).is_absolute():
-            raise ValueError("must be an absolute path or s3://BUCKET/PREFIX")
+            raise ValueError("the archive location must be an absolute path or s3://BUCKET/PREFIX")
         return text
     if not text.removeprefix("s3://").partition("/")[0]:
-        raise ValueError("names no bucket: write s3://BUCKET/PREFIX")
+        raise ValueError("the archive's S3 URL names no bucket: write s3://BUCKET/PREFIX")
     return text
 
 

@@ -66,9 +66,15 @@ class _Document:
     def value(self, node: yaml.Node, depth: int) -> object:
         self._nodes += 1
         if self._nodes > _YAML_NODES_MAX or depth > _YAML_DEPTH_MAX:
-            raise _line_error(node.start_mark.line, "is nested too deeply or has too many values")
+            raise _line_error(
+                node.start_mark.line,
+                "the YAML document is nested too deeply or has too many values",
+            )
         if node.tag not in _ALLOWED_YAML_TAGS:
-            raise _line_error(node.start_mark.line, "has a value that begins with `!`; quote it")
+            raise _line_error(
+                node.start_mark.line,
+                "a value begins with `!`, which YAML reads as a tag; put the value in quotes",
+            )
         if isinstance(node, yaml.MappingNode):
             return self._convert_mapping(node, depth + 1)
         if isinstance(node, yaml.SequenceNode):
@@ -93,7 +99,9 @@ class _Document:
                 raise _line_error(line, flaw)
             if key in lines:
                 first = f"first in line {lines[key] + 1}"
-                raise _line_error(line, f"the key {key_without_value(key)} is given twice, {first}")
+                raise _line_error(
+                    line, f"the configuration key {key_without_value(key)} is given twice, {first}"
+                )
             lines[key] = line
             value = self.value(value_node, depth)
             if key != "<<":

@@ -139,7 +139,7 @@ class ClusterAuthentication:
         if self._is_requirement_undecided:
             raise UnavailableError(
                 "this member does not know yet whether its cluster requires credentials",
-                hint="this member must first reach another member; meanwhile, ask another member",
+                hint="send the request to another member until this member has reached its peers",
             )
         return self.newest()[1]
 
@@ -185,7 +185,7 @@ class ClusterAuthentication:
             if is_open and was_required != self.newest()[1].required:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
-                _log.info(f"requests need {needed}, as the cluster has decided")
+                _log.info(f"admin API requests need {needed}, as the cluster has decided")
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
     async def _ask(self, member: Member, *, probes: bool) -> None:

@@ -44,11 +44,14 @@ class DiskSpaceMonitor:
     def reason(self) -> str:
         """A sentence that says what is waiting for disk space, or an empty string if nothing is."""
         if trio.current_time() < self._waiting_until:
-            return f"the disk is full and the log waits: {self._waiting}"
+            return (
+                "the disk is full and a write to the Raft log waits for free space: "
+                f"{self._waiting}"
+            )
         if not self._ballast.is_held:
             return "the disk is full: committed entries cannot be applied until space is freed"
         if self._store.is_out_of_room:
-            return "the disk is full: it has no room for another segment"
+            return "the disk is full: it has no room for another segment file of the Raft log"
         return ""
 
     async def wait_for_log_space(self, error: NoRoomError) -> None:
@@ -87,7 +90,10 @@ class DiskSpaceMonitor:
         try:
             await self._runner(self._ballast.hold)
         except KingbusError as error:
-            _log.warning("the ballast file was not written", reason=error.explain())
+            _log.warning(
+                "the ballast file, which reserves disk space for emergencies, could not be written",
+                reason=error.explain(),
+            )
         self._ballast_checked.notify()
 
     def _report_disk_state(self) -> bool:

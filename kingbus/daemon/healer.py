@@ -111,7 +111,7 @@ class Healer:
             if entries := trio.from_thread.run(self._peers.fetch, lo, hi):
                 return entries
             retry.missing = lo
-            raise StorageError(f"no other member has sent entry {lo}")
+            raise StorageError(f"no other member has sent Raft entry {lo}, which the repair needs")
 
         retry.missing = 0
         try:
@@ -120,7 +120,11 @@ class Healer:
             )
         except KingbusError as error:
             if str(error) != damage.obstacle:
-                _log.error("the log is not repaired yet", damage=damage.text, reason=str(error))
+                _log.error(
+                    "a damaged Raft log file could not be repaired yet; the repair will be retried",
+                    damage=damage.text,
+                    reason=str(error),
+                )
             damage.obstacle, retry.at = str(error), trio.current_time() + retry.backoff.next()
             # Allow reads of the damaged log file again, because the failed attempt may have
             # repaired a part of the file.

@@ -47,7 +47,11 @@ class NodeProblems:
         if damage := self.opened.store.damage:
             yield Problem(code="log-damaged", text=damage)
         if damage := self.opened.database.damage or self.reopening.damage:
-            yield Problem(code="log-damaged", text=f"its index is being replaced: {damage}")
+            yield Problem(
+                code="log-damaged",
+                text="the member's index database is damaged and its index is being replaced: "
+                f"{damage}",
+            )
         for source in self.security:
             yield from source.problems()
         yield from self.side_tasks.problems()

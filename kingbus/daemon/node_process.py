@@ -180,7 +180,9 @@ class NodeProcess:
             with trio.move_on_after(STOP_SECONDS_MAX) as timeout:
                 await self._shut_down_gracefully(removed=removed is not None)
             if timeout.cancelled_caught:
-                _log.warning("the stop took too long; ending the remaining tasks")
+                _log.warning(
+                    "the graceful shutdown took too long; cancelling the node's remaining tasks"
+                )
             nursery.cancel_scope.cancel()
         return removed
 

@@ -97,7 +97,9 @@ class SegmentPacker:
             applied = self._view.applied()
             has_more = await self._runner(self._pack_one_round, applied)
         except StorageError as error:
-            _log.warning("a segment was not packed", reason=error.explain())
+            _log.warning(
+                "a segment file of the Raft log could not be compacted", reason=error.explain()
+            )
             return False
         self._is_stuck = not has_more and self._packing.has_work(applied)
         return has_more

@@ -74,7 +74,7 @@ class PeerEntries:
 
     async def _handle_call(self, _caller: int, body: bytes) -> bytes:
         if len(body) != _REQUEST_STRUCT.size:
-            raise CallRefusedError(400, "the request is malformed")
+            raise CallRefusedError(400, "the request for Raft log entries is malformed")
         lo, hi, offset = _REQUEST_STRUCT.unpack(body)
         committed = max(self._view.applied(), self._store.initial_state()[0].commit)
         try:
@@ -103,6 +103,6 @@ def _decode(answer: bytes) -> list[Entry]:
         at += _ENTRY_HEADER_STRUCT.size + length
         data = answer[at - length : at]
         if crc32(data) != checksum:
-            raise ValueError(f"entry {index} does not verify")
+            raise ValueError(f"Raft entry {index} from a peer has a wrong checksum")
         entries.append(Entry(term, index, EntryType(entry_type), data, checksum))
     return entries

@@ -143,8 +143,12 @@ async def _open_and_run_node(
         if removed is not None:
             await runner(partial(mark_removed, opened.directory, told_by=removed.told_by))
             if await holds_only_replaced_start(options.config, opened.directory, runner):
-                raise ReplacedError(f"{options.config.name} was replaced while this node started")
-            sys.stderr.write(f"removed from the cluster\n{rejoin_instructions(options.config)}\n")
+                raise ReplacedError(
+                    f"member {options.config.name} was replaced while this node started"
+                )
+            sys.stderr.write(
+                f"this node was removed from the cluster\n{rejoin_instructions(options.config)}\n"
+            )
         # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)
         return node.next_options()

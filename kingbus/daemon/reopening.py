@@ -146,7 +146,7 @@ class Reopening:
                 self._copies = CopyCount()
                 if self.damage:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
-                    record(f"repaired its damaged index: replaced it by {how}")
+                    record(f"the member repaired its damaged index database: replaced it by {how}")
                     self.damage = ""
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
@@ -181,7 +181,10 @@ class Reopening:
                 if staged.needs_trim:
                     trim(directory, staged.offer)
                     self._copies.count_log_trim()
-                    _log.info("dropped purged history to make room for a copy")
+                    _log.info(
+                        "deleted log files with purged history, to make room for a copy of a "
+                        "peer's data files"
+                    )
                 else:
                     install(directory, staged.offer)
                     self._copies.count_installed_copy()
@@ -189,4 +192,6 @@ class Reopening:
                     self._donor = staged.donor
             except (StaleOfferError, UnfitOfferError, NoRoomError) as error:
                 self._copies.count_failed_install()
-                _log.warning("the copy was not installed", reason=str(error))
+                _log.warning(
+                    "the data files copied from a peer could not be installed", reason=str(error)
+                )

@@ -77,7 +77,9 @@ class ReplicaMemory:
             return []
         except (OSError, ValueError, TypeError, KeyError) as error:
             _log.warning(
-                "a file cannot be read and will be replaced", file=str(path), reason=str(error)
+                "the file of known replicas cannot be read and will be replaced",
+                file=str(path),
+                reason=str(error),
             )
             return []
         return [_with_added_age(each, passed) for each in needs]
@@ -106,7 +108,7 @@ class ReplicaMemory:
                 self._directory.write_file, REPLICA_POSITIONS_FILE, json.dumps(stored).encode()
             )
         except StorageError as error:
-            _log.debug("the table of replicas was not stored", reason=str(error))
+            _log.debug("the list of known replicas could not be saved to disk", reason=str(error))
         else:
             self._written = content
 

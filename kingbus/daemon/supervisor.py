@@ -60,7 +60,11 @@ async def _send_systemd_message(address: str, state: str) -> None:
         except BlockingIOError:
             await trio.sleep(RETRY_SECONDS)
         except OSError as error:
-            _log.warning("the service manager cannot be notified", state=state, reason=str(error))
+            _log.warning(
+                "the service manager cannot be notified through NOTIFY_SOCKET of the node's state",
+                state=state,
+                reason=str(error),
+            )
             return
         else:
             return

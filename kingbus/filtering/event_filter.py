@@ -186,7 +186,9 @@ class EventFilter:
             )
         else:
             raise UnfilterableError(
-                f"it has an unexpected event ({event_type_name(event[EVENT_TYPE_OFFSET])})"
+                "the transaction has an unexpected event "
+                f"({event_type_name(event[EVENT_TYPE_OFFSET])}), which the table filter cannot "
+                "handle"
             )
 
     def _add(self, event: BytesLike, end: int, size: int = 0) -> None:
@@ -224,7 +226,9 @@ class EventFilter:
         elif self._xa is not None:
             self._xa.append((bytes(event), end))
             if len(self._xa) > SAVEPOINTS_MAX:
-                raise UnfilterableError(f"it has more than {SAVEPOINTS_MAX} savepoints")
+                raise UnfilterableError(
+                    f"the transaction has more than {SAVEPOINTS_MAX} savepoints"
+                )
         else:
             self._emit_held_gtid()
             self._add(event, end)
@@ -269,7 +273,9 @@ class EventFilter:
     def _handle_table_map(self, event: BytesLike, end: int) -> None:
         self._held_bytes += len(event)
         if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
-            raise UnfilterableError("one of its statements has too many tables")
+            raise UnfilterableError(
+                "one of the transaction's statements has too many tables for the table filter"
+            )
         wanted = self._tables[table_id(event)] = is_table_allowed(self._patterns, event)
         if wanted:
             self._maps.append((bytes(event), end))
@@ -279,7 +285,9 @@ class EventFilter:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         wanted = self._tables.get(table_id(event))
         if wanted is None:
-            raise UnfilterableError("it has rows without the name of their table")
+            raise UnfilterableError(
+                "the transaction has rows without the name of their table (no TABLE_MAP event)"
+            )
         is_last = event[ROW_EVENT_FLAGS_OFFSET] & STATEMENT_END_FLAG
         if wanted:
             self._emit_held_events()
@@ -307,7 +315,9 @@ class EventFilter:
             self._rows = None
         if self._ended_early:
             if self._out.stamps:
-                raise NeedsGtidsError("it has a row of 16 MiB or more among those of other tables")
+                raise NeedsGtidsError(
+                    "the transaction has a row of 16 MiB or more among rows of filtered-out tables"
+                )
             self._maps_sent, self._ended_early, self._out.has_grown = 0, False, True
         for held in self._maps[self._maps_sent :]:
             self._add(*held)
@@ -339,12 +349,15 @@ class EventFilter:
                 self._emit_empty_transaction(event, end)
             return
         if event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY:
-            raise UnfilterableError("it has LOAD DATA in statement format")
+            raise UnfilterableError("the transaction has LOAD DATA in statement format")
         if self._held_bytes > HELD_STATEMENT_BYTES_MAX:
-            raise UnfilterableError("it has a statement with more than 16 MiB of variables")
+            raise UnfilterableError(
+                "the transaction has a statement with more than 16 MiB of variables"
+            )
         if verdict.action is Action.REPLACE and query.has_failed:
             raise UnfilterableError(
-                "it has a statement that failed in part, and names other tables"
+                "the transaction has a statement that failed in part, and names tables outside "
+                "the filter"
             )
         changed = query.as_statement(
             verdict.text if verdict.action is Action.REPLACE else None,
@@ -401,7 +414,9 @@ class EventFilter:
             self._out.record_overrun()
             self._out.mark_transaction_complete()
         elif self._out.stamps:
-            raise NeedsGtidsError("it has a statement that gets longer")
+            raise NeedsGtidsError(
+                "the transaction has a statement that gets longer when the table filter rewrites it"
+            )
         else:
             self._out.has_grown = True
 

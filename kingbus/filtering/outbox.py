@@ -203,7 +203,9 @@ class Outbox:
         if len(gap) >= HEADER_BYTES + self.crc_bytes:
             self._items.append(gap)
         elif gap.start != position and self.position < self.start:
-            raise NoEventThereError("no event starts at this position")
+            raise NoEventThereError(
+                "no event starts at the binlog position that the replica requested"
+            )
 
     def record_overrun(self) -> None:
         """Mark in the output that filtering made the last transaction longer than the original. A

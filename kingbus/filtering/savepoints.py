@@ -36,5 +36,7 @@ class SavepointRenamer:
         else:
             alias = np.base_repr(self._numbers.setdefault(key, len(self._numbers)), 36)
             if len(self._numbers) > SAVEPOINTS_MAX:
-                raise UnfilterableError(f"it has more than {SAVEPOINTS_MAX} savepoints")
+                raise UnfilterableError(
+                    f"the transaction has more than {SAVEPOINTS_MAX} savepoints"
+                )
         return b"%b `%b`" % (verb, alias.encode())

@@ -190,7 +190,7 @@ def _anonymize_name(name: str) -> bytes:
 def _crosses_filter_error(own: Name, what: str) -> RefusedStatementError:
     name = escape_and_truncate(f"{own.db}.{own.table}")
     return RefusedStatementError(
-        f"it has a statement by which {name} {what} outside {TABLES_OPTION_NAME}"
+        f"the transaction has a statement by which {name} {what} outside {TABLES_OPTION_NAME}"
     )
 
 
@@ -345,7 +345,7 @@ class _StatementJudge:
             if self._is_allowed_table(new):
                 if here is None:
                     refusal = _refuse_decision(
-                        _crosses_filter_error(new, "takes over the rows of a table")
+                        _crosses_filter_error(new, "receives, by RENAME, the rows of a table")
                     )
                     return replace(refusal, other_names=others)
                 steps.append((here, new))
@@ -398,7 +398,7 @@ class _StatementJudge:
         if not is_own:
             return _DROP_DECISION
         if not all(map(self._is_allowed_table, found.needs)):
-            raise _crosses_filter_error(table, "is defined in terms of a table")
+            raise _crosses_filter_error(table, "has a definition that depends on a table")
         return self._keys(table, found.foreign_keys, found.start)
 
     def _keys(self, table: Name, keys: list[ForeignKey], body: int) -> FilterDecision:

@@ -179,7 +179,7 @@ class FilteredStream:
             yield from self.out.take()
             if isinstance(error, UnfilterableError):
                 raise
-            raise UnfilterableError(f"an event cannot be read: {error}") from error
+            raise UnfilterableError(f"a binlog event cannot be read: {error}") from error
         yield from self.out.take()
 
     def _filter_whole_events(
@@ -303,7 +303,9 @@ class FilteredStream:
         if not self._is_in_event:
             self._payload = None
             if unpacked or self._unpacked_left or self._events.is_begun:
-                raise MalformedEventError("a compressed transaction is incomplete")
+                raise MalformedEventError(
+                    "a compressed transaction (TRANSACTION_PAYLOAD event) is incomplete"
+                )
 
 
 def _declared_event_size(event: BytesLike) -> int:

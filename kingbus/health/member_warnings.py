@@ -33,7 +33,7 @@ def warn_if_redundancy_lost(cluster: Cluster) -> str:
     if voters >= min(FAULT_TOLERANT_VOTERS_MIN, 1 + len(cluster.removed)):
         return ""
     left = "it has only one voter" if voters == 1 else f"it has only {voters} voters"
-    return f"the cluster has had no redundancy since its recovery: {left}"
+    return f"the cluster has had no redundancy since its recovery with --force-new-cluster: {left}"
 
 
 def warn_if_disk_stalls(writing_seconds: float) -> str:
@@ -43,5 +43,6 @@ def warn_if_disk_stalls(writing_seconds: float) -> str:
     if writing_seconds < DISK_STALL_WARNING_SECONDS:
         return ""
     return (
-        f"the disk stalls: a write to the log has not ended within {DISK_STALL_WARNING_SECONDS:g} s"
+        "the disk stalls: a write to the member's Raft log has not ended within "
+        f"{DISK_STALL_WARNING_SECONDS:g} s"
     )

@@ -46,7 +46,7 @@ class Quorum:
         if not self.has_majority:
             return f"{counted}; {self.needed} voters are needed"
         if not self.has_leader:
-            return f"{counted}, and there is no leader"
+            return f"{counted}, and there is no leader of the cluster"
         if self._spare <= 0:
             return counted
         failures = "failure is" if self._spare == 1 else "failures are"

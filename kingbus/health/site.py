@@ -214,10 +214,14 @@ def _describe_primary(source: SyncerStatusData) -> SummaryLine:
     address, promotion = _current_source_address(source), source.get("promotion")
     if promotion and promotion["state"] in _UNFINISHED_PROMOTION_STATES:
         change = f"{promotion['candidate']} in place of {promotion['replaces']}"
-        return _make_summary_line(f"undecided: the promotion of {change} has not ended", "degraded")
+        return _make_summary_line(
+            f"undecided: the promotion of {change} as the new primary has not ended", "degraded"
+        )
     state, severity = _primary_state(source)
     if state == "up" and "second-writer" in _collect_problem_codes(source):
-        return _make_summary_line(f"{address}, but another server takes writes too", "down")
+        return _make_summary_line(
+            f"{address}, but another server takes writes too (split brain)", "down"
+        )
     remark = {
         "up": "",
         "down": ", but the relay cannot reach it",
@@ -250,7 +254,9 @@ def _describe_commit_safety(source: SyncerStatusData) -> SummaryLine:
         )
     if is_safe is None or not source.get("semi_sync_active"):
         return _make_summary_line(
-            "unknown: the relay has no proof that the primary waits for it", "warning"
+            "unknown: the relay has no proof that the primary waits for its semi-sync "
+            "acknowledgement",
+            "warning",
         )
     return _describe_safe_commits(source)
 
@@ -264,11 +270,13 @@ def _describe_safe_commits(source: SyncerStatusData) -> SummaryLine:
     """
     if loss := source.get("known_loss"):
         return _make_summary_line(
-            f"safe now, but the relay may lack earlier ones: {loss}", "warning"
+            f"safe now, but the relay may lack earlier ones among the confirmed commits: {loss}",
+            "warning",
         )
     if "semi-sync-weak" in _collect_problem_codes(source):
         return _make_summary_line(
-            "safe now, but the primary's semi-sync settings can end that", "warning"
+            "safe now, but the primary's semi-sync settings can end that protection of commits",
+            "warning",
         )
     return _make_summary_line("safe: every confirmed commit is in the relay", "ok")
 
@@ -310,10 +318,13 @@ def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> Summ
     """
     failover = source.get("failover")
     if not failover:
-        return _make_summary_line("unknown: the leader is too old to report it", "warning")
+        return _make_summary_line(
+            "unknown: the leader's kingbus version is too old to report failover readiness",
+            "warning",
+        )
     if failover["candidate"] != _guard_failover_candidate(source):
         return _make_summary_line(
-            f"unknown: {failover['candidate']} has just become unfit", "warning"
+            f"unknown: {failover['candidate']} has just become unfit for promotion", "warning"
         )
     text = readiness(failover)
     if "--channel" not in text:
@@ -324,14 +335,19 @@ def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> Summ
 def _describe_running_guards(source: SyncerStatusData) -> SummaryLine:
     failover = source.get("failover")
     if not failover:
-        return _make_summary_line("unknown: the leader is too old to report them", "warning")
+        return _make_summary_line(
+            "unknown: the leader's kingbus version is too old to report the failover guards",
+            "warning",
+        )
     if names := failover["guards"]:
         more = f" and {len(names) - LISTED_NAMES_MAX} more" if len(names) > LISTED_NAMES_MAX else ""
         return _make_summary_line(
             f"{len(names)} running: {', '.join(names[:LISTED_NAMES_MAX])}{more}", "ok"
         )
     if failover["is_guarded"]:
-        return _make_summary_line("NONE running, though one is expected", "warning")
+        return _make_summary_line(
+            "NONE running, though one is expected for automatic failover", "warning"
+        )
     return _make_summary_line("none: a dead primary has to be replaced by hand", "warning")
 
 

@@ -27,7 +27,9 @@ def semi_sync_off_command(address: str) -> str:
 
 def release(address: str) -> str:
     """Advise the command that lets the source commit without the relay."""
-    return f"To commit without the relay meanwhile: `{semi_sync_off_command(address)}`"
+    return (
+        f"To let the source commit without the relay meanwhile: `{semi_sync_off_command(address)}`"
+    )
 
 
 def describe_waiting_commits(source: SyncerStatusData) -> str:
@@ -38,7 +40,7 @@ def describe_waiting_commits(source: SyncerStatusData) -> str:
         return ""
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}
     if not settings:
-        return f"{COMMITS_WAIT_TEXT} until its timeout, if semi-sync is on there"
+        return f"{COMMITS_WAIT_TEXT} until the source's semi-sync timeout, if semi-sync is on there"
     if settings.get("enabled") != "ON" or settings.get("wait_no_replica") == "OFF":
         return ""
     timeout = settings.get("timeout", "")

@@ -129,9 +129,14 @@ def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
             age = format_duration_rounded_down(max(now - parse_time(since), 0))
             start = f"the start of {channel.get('first_file')} at {since}"
             if channel.get("first_is_complete"):
-                yield f"The log{name} reaches back {age}, to {start}"
+                yield (
+                    f"The log{name} reaches back {age}, to {start} (the oldest stored binlog file)"
+                )
             else:
-                yield f"The log{name} reaches back less than {age}: it lacks a part after {start}"
+                yield (
+                    f"The log{name} reaches back less than {age}: the stored binlogs lack a part "
+                    f"after {start}"
+                )
 
 
 def readiness(failover: FailoverReadinessData) -> str:

@@ -109,5 +109,5 @@ def describe_time_until_cut_off(seconds: float) -> str:
     replica's name.
     """
     if seconds < 1:
-        return "can be cut off at any moment"
-    return f"will be cut off in {format_duration_rounded_down(seconds)}"
+        return "can be cut off at any moment by a purge of the binlog file that it needs"
+    return f"will be cut off in {format_duration_rounded_down(seconds)} by a binlog purge"

@@ -99,10 +99,11 @@ _MEMBER_PROBLEM_KINDS: Final = {
     "node-silent": ProblemKind(
         "down",
         None,
-        "the node asked does not answer",
-        "start kingbus there; meanwhile, ask another member with --admin URL",
-        "check the address, or ask another member with --admin URL. If the node does not run, "
-        f"start it: `kingbus run --config FILE`. {SEMI_SYNC_OFF_ADVICE}",
+        "the node asked for the status does not answer",
+        "start kingbus there, on the machine that does not answer; meanwhile, ask another member "
+        "with --admin URL",
+        "check the node's admin address, or ask another member with --admin URL. If the node "
+        f"does not run, start it: `kingbus run --config FILE`. {SEMI_SYNC_OFF_ADVICE}",
         is_broken=True,
     ),
     "request-failed": ProblemKind(
@@ -114,16 +115,16 @@ _MEMBER_PROBLEM_KINDS: Final = {
     "no-majority": ProblemKind(
         "down",
         _NO_LEADER_ALERT,
-        "too few voters are up, and nothing new is stored",
+        "too few voters are up for a majority, so the relay stores no new transactions",
         "start the members that are down",
-        cause="too many voters are down, or this node cannot reach their peer-url",
+        cause="too many voting members are down, or this node cannot reach them at their peer-url",
         is_broken=True,
     ),
     "no-leader": ProblemKind(
         "down",
         _NO_LEADER_ALERT,
-        "there is no leader, and nothing new is stored",
-        "wait for the election; if it fails, solve the members' other problems",
+        "there is no leader of the cluster, so the relay stores no new transactions",
+        "wait for the election of a leader; if it fails, solve the members' other problems",
         "wait for the election: `kingbus status --watch`. If it fails, solve the members' other "
         "problems; their logs show which members they cannot reach",
         "an election is in progress, a voter's disk stalls, or the members cannot reach each "
@@ -133,22 +134,23 @@ _MEMBER_PROBLEM_KINDS: Final = {
     "node-cut-off": ProblemKind(
         "down",
         NODE_NOT_READY_ALERT,
-        "the node asked cannot reach the others, which have a leader",
-        "repair the network between this node and the peer-url of the others",
-        cause="a firewall, a route or a name keeps it from their peer-url",
+        "the node asked for the status cannot reach the other members, which have a leader",
+        "repair the network between this node and the peer-url of the other members",
+        cause="a firewall, a route or a DNS name keeps this node from the other members' peer-url",
         is_broken=True,
     ),
     "member-down": ProblemKind(
         "degraded",
         _NODE_DOWN_ALERT,
-        "a member is not reached",
-        "start kingbus on that member's machine",
+        "a member is not reached by the rest of the cluster",
+        "start kingbus on the machine of the member that is down",
     ),
     "member-silent": ProblemKind(
         "degraded",
         _NODE_DOWN_ALERT,
-        "a member runs, but hangs or is not reached at its peer-url",
-        "check its log, its CPU usage and its disk; restart it if this persists",
+        "a member runs, but hangs or is not reached at its peer-url by the other members",
+        "check the member's log, CPU usage and disk; restart the member if it still does not "
+        "answer",
     ),
     "no-redundancy": ProblemKind(
         "degraded",
@@ -156,23 +158,24 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "voters were removed or lost and not replaced, so any failure stops the cluster",
         "add members until three vote, with kingbus token create and kingbus join",
         ADD_VOTERS_ADVICE.format(via="URL"),
-        "the recovery removed all other members; one more failure stops the cluster",
+        "the recovery with --force-new-cluster removed all other members; one more failure stops "
+        "the cluster",
         mild_if="the cluster has had two voters from the start",
     ),
     "member-behind": ProblemKind(
         "degraded",
         NODE_NOT_READY_ALERT,
-        "a member lacks more than 64 MB, or something that is more than 5 s old",
+        "a member is more than 64 MB or more than 5 s behind the leader",
         "wait until it has caught up, and restart no other member meanwhile",
-        cause="it is catching up after a pause, or its disk or network is too slow",
-        mild_if="commits would not have to wait for it after one more failure",
+        cause="the member is catching up after a pause, or its disk or network is too slow",
+        mild_if="commits would not have to wait for the lagging member even after one more failure",
     ),
     "listener-stopped": ProblemKind(
         "degraded",
         NODE_NOT_READY_ALERT,
         "replicas cannot attach to a member",
         "start its listener with kingbus server start",
-        cause="its listener was stopped, or never started",
+        cause="the member's listener for replicas was stopped, or never started",
         is_broken=True,
         mild_if="another member listens",
     ),
@@ -183,41 +186,41 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "upgrade the older members, one at a time",
         "upgrade the older members, one at a time: "
         f"`{_UPGRADE_CHECK_COMMAND}` shows which can be stopped now",
-        "new kinds of log entries are not used until all members support them",
+        "features that need new kinds of Raft log entries stay off until all members support them",
     ),
     "version-old": ProblemKind(
         "warning",
         _VERSIONS_DIFFER_ALERT,
-        "a member is too old to report its replicas",
+        "a member's kingbus version is too old to report its replicas",
         "upgrade this member",
-        cause="its replicas are missing here",
+        cause="the replicas of that older member are missing from this status",
     ),
     "not-encrypted": ProblemKind(
         "warning",
         _VERSIONS_DIFFER_ALERT,
         "a member is too old for TLS between members",
         "upgrade the older members, one at a time",
-        cause="an older version runs there",
+        cause="that member runs an older kingbus version, which cannot use TLS between members",
     ),
     "auth-mixed": ProblemKind(
         "warning",
         _VERSIONS_DIFFER_ALERT,
-        "only some members require credentials, and all will after the upgrade",
+        "only some members require credentials for the admin API, and all will after the upgrade",
         "give each client a token or an account, then upgrade the remaining members",
-        "give each client there a token or an account (--token-file FILE, or kingbus login) before "
-        "the last member is upgraded",
+        "give each admin API client a token or an account (--token-file FILE, or kingbus login) "
+        "before the last member is upgraded",
         "a member without an auth section lets whoever reaches it control the whole cluster",
     ),
     "task-failed": ProblemKind(
         "degraded",
         Alert("KingbusTaskFailed", "5m"),
-        "a task that commits do not need has failed, and is restarted",
+        "a member's background task has failed and is restarted; commits are not affected",
         "check the member's log for 'a task failed', and restart the member if it goes on",
     ),
     OTHER: ProblemKind(
         "warning",
         Alert("KingbusMemberWarns", "1h"),
-        "any other warning of a member, mostly about its configuration",
+        "a member reports a warning that has no code of its own, usually about its configuration",
         "correct what the warning names, and restart the member",
         "if the warning names a configuration key, correct it, run `kingbus config check FILE` and "
         "restart the member. Otherwise check the member's log",
@@ -229,39 +232,42 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "degraded",
         Alert("KingbusDiskFull", "30s"),
         "a member's disk is full",
-        "free some space on the disk of its data-dir",
-        "free some space there: the member then continues by itself. reserve-data-size must fit "
-        "the disk",
-        "the file system of data-dir is full, so the member accepts nothing new; it serves what "
-        "it has",
+        "free some space on the disk of the member's data-dir",
+        "free some space on the disk of the member's data-dir: the member then continues by "
+        "itself. reserve-data-size must fit the disk",
+        "the file system of data-dir is full, so the member stores no new transactions; it still "
+        "serves its stored binlogs",
         is_broken=True,
     ),
     "disk-small": ProblemKind(
         "warning",
         Alert("KingbusDiskTooSmall", "10m"),
         "a disk will be full before old files are purged",
-        "free space there, or set a smaller reserve-data-size and restart the member",
+        "on the member's disk: free space there, or set a smaller reserve-data-size and restart "
+        "the member",
     ),
     "disk-stalls": ProblemKind(
         "degraded",
         Alert("KingbusDiskStalls", "30s"),
         "a write to a member's log has been going on for 5 s or more",
-        "repair that machine's disk, or replace the member",
-        "look at that machine's disk: `iostat -x 1`, `dmesg`. The member continues by itself when "
-        "the disk does; if it does not, replace the member",
-        "the member stores nothing new and cannot vote, so its replicas wait, and the loss of "
-        "another member may stop the cluster",
+        "repair that machine's disk, which has stopped completing writes, or replace the member",
+        "look at the disk of the member's machine: `iostat -x 1`, `dmesg`. The member continues "
+        "by itself when the disk recovers; if the disk does not, replace the member",
+        "while its disk stalls, the member stores nothing new and cannot vote, so its replicas "
+        "wait, and the loss of another member may stop the cluster",
         is_broken=True,
     ),
     "log-damaged": ProblemKind(
         "degraded",
         Alert("KingbusLogDamaged", "30s"),
-        "a member has read a part of its log or index that is not what it wrote",
+        "a member has found that a part of its Raft log or index is corrupt on disk",
         "check that machine's disk, and start the members that are down",
-        "check that machine's disk, and start the members that are down. The member repairs "
-        "itself as soon as it reaches one with a good copy, so keep it running and keep its "
-        "directory. If no member has one, the problem ends when that part is purged",
-        "the member cannot serve that part, and the cluster has one copy less of it",
+        "check the disk of the damaged member, and start the members that are down. The member "
+        "repairs itself as soon as it reaches a member with a good copy, so keep it running and "
+        "keep its directory. If no member has a good copy, the problem ends when the damaged "
+        "data is purged",
+        "the member cannot serve the damaged part of its log, and the cluster has one copy less "
+        "of that data",
         is_broken=True,
     ),
     "disk-slow": ProblemKind(
@@ -269,52 +275,58 @@ _MACHINE_PROBLEM_KINDS: Final = {
         Alert("KingbusDiskSlow", "10m"),
         "in the last five minutes, one write to the log in a hundred took over half a second",
         "give data-dir its own disk with a fast fdatasync",
-        "give data-dir its own disk with a fast fdatasync; `iostat -x 1` shows the disk's load",
+        "give data-dir its own disk with a fast fdatasync; `iostat -x 1` shows the current "
+        "disk's load",
         "the disk is slow to sync, or other programs use it too; commits and elections wait for it",
     ),
     "reserve-full": ProblemKind(
         "degraded",
         _RECEIVER_FAILED_ALERT,
-        "the open file fills the reserve, and the receiver is paused",
+        "the source's current binlog file fills reserve-data-size, so the relay has paused "
+        "receiving",
         _RAISE_RESERVE_SIZE_ADVICE,
-        f"{_RAISE_RESERVE_SIZE_ADVICE}. A smaller max_binlog_size "
-        "at the source keeps it from happening again",
-        "the open file is never purged, and fills the reserve by itself",
+        f"{_RAISE_RESERVE_SIZE_ADVICE}. A smaller max_binlog_size at the source keeps one binlog "
+        "file from filling that space again",
+        "the source's current binlog file is never purged, and fills reserve-data-size by itself",
         is_broken=True,
     ),
     "reserve-small": ProblemKind(
         "warning",
         _RESERVE_TOO_SMALL_ALERT,
-        "the open file will fill the reserve",
-        "set a larger reserve-data-size everywhere, or a smaller max_binlog_size at the source",
-        cause="only complete files are purged, never the open one; once that fills the reserve, "
-        "the receiver stops",
+        "a single binlog file of the source will fill reserve-data-size",
+        "set a larger reserve-data-size on every member, or a smaller max_binlog_size at the "
+        "source",
+        cause="only complete binlog files are purged, never the open one; once the open file "
+        "fills reserve-data-size, the relay stops receiving",
     ),
     "reserve-short": ProblemKind(
         "warning",
         _RESERVE_TOO_SMALL_ALERT,
-        "at the rate of the last ten minutes, the reserve does not last for `retain.replicas-for`",
+        "at the source's write rate of the last ten minutes, reserve-data-size holds less "
+        "history than `retain.replicas-for` asks for",
         "set a larger reserve-data-size on every member, or let an archive serve older files",
     ),
     "open-files": ProblemKind(
         "warning",
         Alert("KingbusFilesRunOut", "5m"),
-        "a member has three quarters of its open files in use",
+        "a member uses three quarters of its limit of open files",
         _RAISE_FILE_LIMIT_ADVICE,
-        cause="each replica needs two",
+        cause="each connected replica needs two file descriptors",
     ),
     "clock-differs": ProblemKind(
         "warning",
         Alert("KingbusClocksDiffer", "5m"),
-        "a member's clock is 5 s or more off the asked node's, or a source's off the leader's",
+        "a member's clock differs by 5 s or more from that of the queried node, or a source's "
+        "clock from the leader's",
         "synchronize the clocks",
         _SYNCHRONIZE_CLOCKS_ADVICE,
-        "its clock or that of this node is wrong; certificates and the age of files depend on it",
+        "that machine's clock or this node's clock is wrong; certificates and the age of binlog "
+        "files depend on it",
     ),
     "certificate-expired": ProblemKind(
         "degraded",
         _CERTIFICATE_UNUSABLE_ALERT,
-        "a certificate of your own has expired",
+        "a TLS certificate that you configured has expired",
         _RENEW_CERTIFICATE_ADVICE,
         cause="clients that verify it refuse the connection",
         is_broken=True,
@@ -322,15 +334,15 @@ _MACHINE_PROBLEM_KINDS: Final = {
     "certificate-expires": ProblemKind(
         "warning",
         Alert("KingbusCertificateExpires", "10m"),
-        "a certificate of your own or of a replica expires within 14 days",
+        "a TLS certificate that you configured, or that of a replica, expires within 14 days",
         _RENEW_CERTIFICATE_ADVICE,
-        cause="from then on, whoever verifies it refuses the connection",
+        cause="once the certificate has expired, clients that verify it refuse the connection",
     ),
     "certificate-unusable": ProblemKind(
         "warning",
         _CERTIFICATE_UNUSABLE_ALERT,
-        "the files of a certificate cannot be used",
-        "correct the files: they are read without a restart",
+        "the configured files of a certificate cannot be used for TLS",
+        "correct the files of the TLS certificate: the member reloads them without a restart",
     ),
 }
 
@@ -358,16 +370,16 @@ _SOURCE_PROBLEM_KINDS: Final = {
     "source-unknown": ProblemKind(
         "degraded",
         _STATUS_UNKNOWN_ALERT,
-        "the leader did not report a source",
+        "the leader did not report the replication status of a source",
         "check the leader's log; restart the leader if this persists",
-        cause="the leader hangs, or this node does not reach its peer-url",
+        cause="the leader hangs, or this node cannot reach the leader's peer-url",
     ),
     "source-stopped": ProblemKind(
         "degraded",
         Alert("KingbusReceiverStopped", "15m"),
-        "the receiver is stopped",
+        "the receiver is stopped, so the relay pulls no binlogs from the source",
         "kingbus source start",
-        cause="the receiver was stopped, or never started",
+        cause="the receiver, which pulls binlogs from the source, was stopped or never started",
     ),
     "source-unreachable": ProblemKind(
         "degraded",
@@ -377,48 +389,52 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "bring it back, or promote another server: "
         f"`{_LIST_CANDIDATES_COMMAND}` compares them, and "
         "`kingbus source failover --to HOST:PORT --promote USER` changes to one",
-        "the receiver is connecting",
+        "the receiver is connecting to the source server",
         is_broken=True,
     ),
     "source-password": ProblemKind(
         "degraded",
         _RECEIVER_FAILED_ALERT,
-        "the source refuses user or password",
+        "the source refuses the relay's user or password",
         "kingbus source password --password-file FILE",
-        "`kingbus source password --password-file FILE`, with the user's password at the source",
+        "`kingbus source password --password-file FILE`, where FILE has the replication user's "
+        "current password at the source",
         is_broken=True,
     ),
     "source-privilege": ProblemKind(
         "degraded",
         _RECEIVER_FAILED_ALERT,
         "the source's user may not replicate",
-        "grant REPLICATION SLAVE to that user at the source",
+        "grant REPLICATION SLAVE to that user, with which the relay logs in, at the source",
         "`GRANT REPLICATION SLAVE` at the source, then `kingbus source start`",
         is_broken=True,
     ),
     "source-purged": ProblemKind(
         "degraded",
         _RECEIVER_FAILED_ALERT,
-        "the source has purged what the relay needs next",
+        "the source has purged the transactions that the relay needs next",
         "fail over to a server that still has the transactions, or accept the gap",
-        "`kingbus source failover --to HOST:PORT`, with a server that still has it. If none has, "
-        "`kingbus source accept-gap SET` continues without it, and replicas that lack it have to "
-        "be rebuilt",
+        "`kingbus source failover --to HOST:PORT`, with a server that still has the purged "
+        "transactions. If no server has them, `kingbus source accept-gap SET` continues without "
+        "them, and replicas that lack them have to be rebuilt",
         is_broken=True,
     ),
     "source-error": ProblemKind(
         "degraded",
         _RECEIVER_FAILED_ALERT,
-        "for another reason, nothing comes from the source, or it refuses new connections",
+        "the relay receives nothing from the source, or the source refuses new connections, for "
+        "a reason that has no code of its own",
         "remove the cause that the error names, then run kingbus source start",
-        "once the cause is fixed: `kingbus source start`, which retries immediately",
+        "once the cause of the replication error is fixed: `kingbus source start`, which retries "
+        "immediately",
         is_broken=True,
     ),
     "source-lag": ProblemKind(
         "warning",
         Alert("KingbusRelayLags", "5m"),
         "the relay is more than a minute behind the source",
-        "wait while it catches up; otherwise check the network and the members' disks",
+        "wait while the relay catches up with the source; otherwise check the network and the "
+        "members' disks",
         "watch BEHIND: `kingbus status --watch`",
         "the relay is catching up after a pause, or the network or a member's disk is slower than "
         "the source",
@@ -426,13 +442,15 @@ _SOURCE_PROBLEM_KINDS: Final = {
     "source-purges": ProblemKind(
         "warning",
         Alert("KingbusSourcePurgesSoon", "5m"),
-        "the relay is behind, and the source may purge what it lacks within a day",
+        "the relay is behind, and within a day the source may purge transactions that the relay "
+        "lacks",
         "at the source: SET GLOBAL binlog_expire_logs_seconds = 2592000",
     ),
     "source-setting": ProblemKind(
         "warning",
         _SOURCE_SETTING_ALERT,
-        "a setting at the source keeps transactions away from the relay",
+        "a setting at the source keeps some transactions out of its binary log, so the relay "
+        "does not get them",
         "restart the source with log_replica_updates = ON",
         "at the source: `log_replica_updates = ON` in its configuration file (before 8.0.26 and on "
         "MariaDB: log_slave_updates), then restart it. Or pull from the server that it replicates "
@@ -442,10 +460,11 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "warning",
         _SOURCE_ROLE_ALERT,
         "no member of the replication group with the configured role can be pulled from",
-        "let the relay reach the member that has the role",
-        "let the relay reach that member. If it lacks transactions, look there at what its applier "
-        "waits for: `SHOW PROCESSLIST`; with semi-sync it needs "
-        "rpl_semi_sync_source_wait_no_replica=OFF",
+        "let the relay reach the member that has the role (primary or secondary) in the "
+        "replication group",
+        "let the relay reach the Group Replication member that has the configured role. If that "
+        "server lacks transactions, check there what its applier waits for: `SHOW PROCESSLIST`; "
+        "with semi-sync it needs rpl_semi_sync_source_wait_no_replica=OFF",
     ),
     "not-promoted": ProblemKind(
         "degraded",
@@ -456,30 +475,34 @@ _SOURCE_PROBLEM_KINDS: Final = {
     "promotion-open": ProblemKind(
         "degraded",
         _SOURCE_ROLE_ALERT,
-        "a promotion has begun, and is neither done nor called off",
+        "the promotion of a replica to source has begun, and is neither finished nor called off",
         "repeat kingbus source failover --promote, or run kingbus source call-off",
     ),
     "not-rejoined": ProblemKind(
         "degraded",
         _SOURCE_ROLE_ALERT,
-        "a former source replicates with semi-sync still on, and applies nothing",
+        "a former source is now a replica, but applies nothing because source-side semi-sync is "
+        "still on there",
         "kingbus source rejoin HOST:PORT --as USER",
         is_broken=True,
     ),
     "failover-unready": ProblemKind(
         "warning",
         Alert("KingbusFailoverUnready", "15m"),
-        "a guard was started, but a dead source would not be replaced now",
+        "a failover guard was started, but could not replace the source if the source died now",
         _LIST_CANDIDATES_COMMAND,
     ),
     "cool-down": ProblemKind(
         "warning",
         Alert("KingbusFailoverCoolDown", "0s"),
-        "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
+        "a failover guard has promoted a server, and no further automatic failover happens until "
+        "`--cool-down` has passed",
         AWAIT_COOL_DOWN_ADVICE,
-        "wait until it ends, or restart the guards with a shorter --cool-down. If the source dies "
-        "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
-        "whatever brought the last source down might bring down one server after another",
+        "wait until the cool-down after the last failover ends, or restart the guards with a "
+        "shorter --cool-down. If the source dies meanwhile: `kingbus source failover --to "
+        "HOST:PORT --promote USER`",
+        "automatic failover pauses, because whatever brought the last source down might bring "
+        "down one server after another",
     ),
     "instance-down": ProblemKind(
         "warning",
@@ -490,31 +513,33 @@ _SOURCE_PROBLEM_KINDS: Final = {
     "instance-replaced": ProblemKind(
         "warning",
         _INSTANCE_LOST_ALERT,
-        "another server, or a wiped one, answers at the address of a recorded one",
+        "a different or wiped MySQL server answers at the address of a recorded database server",
         "kingbus instance seed HOST:PORT --as USER",
     ),
     "instance-unfit": ProblemKind(
         "warning",
         _INSTANCE_LOST_ALERT,
-        "a replica that guards may promote is not fit for that",
+        "a replica that is allowed to be promoted in a failover is currently unfit for promotion",
         LIST_INSTANCES_COMMAND,
     ),
     "instance-suspect": ProblemKind(
         "warning",
         _INSTANCE_LOST_ALERT,
-        "a candidate may have other rows than the source, so guards do not promote it",
+        "a candidate for promotion may have other rows than the source, so failover guards do "
+        "not promote it",
         "kingbus instance verify HOST:PORT --as USER",
     ),
     "source-suspect": ProblemKind(
         "degraded",
         _SERVERS_DIVERGE_ALERT,
-        "the source may have lost rows, so guards do not make it writable",
+        "the source may have lost rows, so failover guards do not make it writable",
         "kingbus instance verify HOST:PORT --as USER --against HOST:PORT",
     ),
     "transactions-kept": ProblemKind(
         "degraded",
         _SERVERS_DIVERGE_ALERT,
-        "a former source has transactions that a guard will not take back",
+        "a former source has transactions that the relay never received, and that a failover "
+        "guard will not roll back",
         "kingbus source rejoin HOST:PORT --as USER",
     ),
     "incident": ProblemKind(
@@ -533,12 +558,13 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "the source has become read-only",
         "make the source writable again, or fail over to the server that was promoted",
         is_broken=True,
-        mild_if="it replicates from another server, and semi-sync is not configured",
+        mild_if="the source replicates from another server, and semi-sync is not configured",
     ),
     "not-replicating": ProblemKind(
         "warning",
         _SOURCE_ROLE_ALERT,
-        "the source is a replica on purpose, and its replication is stopped",
+        "the relay's source is itself meant to be a replica of another server, and its "
+        "replication is stopped",
         "at the source: START REPLICA",
     ),
     "semi-sync-off": ProblemKind(
@@ -551,7 +577,8 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "degraded",
         _SEMI_SYNC_OFF_ALERT,
         "the source has fallen back to asynchronous replication",
-        "wait until the relay has caught up; if it does not acknowledge, switch its semi-sync on",
+        "wait until the relay has caught up with the source; if the relay still does not "
+        "acknowledge commits, switch its semi-sync on",
     ),
     "semi-sync-shared": ProblemKind(
         "degraded",
@@ -562,44 +589,53 @@ _SOURCE_PROBLEM_KINDS: Final = {
     "semi-sync-weak": ProblemKind(
         "warning",
         _SOURCE_SETTING_ALERT,
-        "the source waits for the relay now, but a semi-sync setting lets it lose commits",
+        "the source waits for the relay now, but one of its semi-sync settings allows commits to "
+        "be lost",
         _SEMI_SYNC_ON_COMMAND,
     ),
     LOCKOUT_RISK_CODE: ProblemKind(
         "warning",
         _SOURCE_SETTING_ALERT,
-        "the relay could not log in if waiting commits took every connection of the source",
+        "if commits that wait for semi-sync used up all connections of the source, the relay "
+        "could not log in to release them",
         _SEMI_SYNC_ON_COMMAND,
     ),
     TAKEOVER_UNREADY_CODE: ProblemKind(
         "degraded",
         Alert("KingbusTakeoverUnready", "2m"),
-        "a voter has no spare connections at the source, so commits may stop if it has to lead",
-        "let this member reach the source and log in there; if access was denied, restart it then",
+        "a voting member has no spare connections to the source, so commits may stop if that "
+        "member has to lead the cluster",
+        "make sure that this member can reach the source and log in; if its login was denied, "
+        "restart the member afterwards",
     ),
     "second-writer": _make_divergence_problem_kind(
         "another server takes writes that the relay will not get", "down"
     ),
     "stranded": _make_divergence_problem_kind(
-        "a former source has transactions that the relay will not get"
+        "a former source has transactions that never reached the relay before the failover"
     ),
     "ahead": _make_divergence_problem_kind(
-        "a server receives transactions that the read-only source does not"
+        "another database server receives transactions that the relay's read-only source does not"
     ),
     "history-differs": _make_divergence_problem_kind(
-        "a server has lost or replaced transactions of the relay"
+        "a database server has lost or replaced transactions that the relay has already stored"
     ),
     "gap": _make_divergence_problem_kind(
-        "a server that would be the source has purged what the relay lacks"
+        "the server that should become the source has purged transactions that the relay lacks"
     ),
     "errant": _make_divergence_problem_kind(
-        "a server that would be the source has errant transactions"
+        "the server that should become the source has errant transactions, which the old source "
+        "never had"
     ),
-    "stray": _make_divergence_problem_kind("a promoted server lacks transactions of the relay"),
+    "stray": _make_divergence_problem_kind(
+        "a server that was promoted to source lacks transactions that the relay has stored"
+    ),
     "abandoned": _make_divergence_problem_kind(
-        "a server has a transaction whose loss was accepted"
+        "a database server has a transaction whose loss an operator has already accepted"
     ),
-    "unproven": _make_divergence_problem_kind("a server refuses to show a transaction that it has"),
+    "unproven": _make_divergence_problem_kind(
+        "a database server has a transaction, but refuses to send it to the relay for comparison"
+    ),
 }
 
 _START_REPLICA_ADVICE: Final = "on the replica: START REPLICA"
@@ -610,16 +646,17 @@ _REPLICA_PROBLEM_KINDS: Final = {
     "replica-away": ProblemKind(
         "degraded",
         Alert("KingbusReplicaAway", "10m"),
-        "a replica is away: it was seen within `retain.replicas-for`, and no member lists it now",
+        "a replica is away: it was connected within `retain.replicas-for`, but is not connected "
+        "to any member now",
         _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
-        "stopped, in error, or unable to reach the members",
-        mild_if="it is the only one, or at most half of the replicas are away",
+        "the replica is stopped, has an error, or is unable to reach the members",
+        mild_if="only one replica is disconnected, or at most half of the replicas are away",
     ),
     "replica-cut-off-soon": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOffSoon", "2m"),
-        "a replica will be cut off within the hour",
+        "a replica will be cut off within the hour, when a binlog file that it needs is purged",
         _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
         mild_if=_FEW_REPLICAS_AWAY_CONDITION,
@@ -627,9 +664,9 @@ _REPLICA_PROBLEM_KINDS: Final = {
     "replica-cut-off": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOff", "0s"),
-        "a replica is cut off: a file that it needs is purged",
+        "a replica is cut off: a binlog file that it needs has been purged",
         f"rebuild the replica: {instance_seed_command()}",
-        cause="the relay's files no longer reach back far enough",
+        cause="the relay has purged the binlog files that the replica still needs",
         is_broken=True,
     ),
     "replica-does-not-fit": ProblemKind(
@@ -643,12 +680,12 @@ _REPLICA_PROBLEM_KINDS: Final = {
     "replica-slow": ProblemKind(
         "warning",
         Alert("KingbusReplicaLags", "5m"),
-        "a replica is lagging: it is more than a minute behind in receiving",
+        "a replica is lagging: it receives transactions more than a minute after the relay does",
         "check the replica's applier, its relay log space and the network",
         "on the replica: `SHOW REPLICA STATUS` has Replica_SQL_Running, Last_SQL_Error and "
         "Relay_Log_Space",
-        "it is catching up after a pause, the network is slow, or its relay logs are full because "
-        "it applies transactions too slowly or not at all",
+        "the replica is catching up after a pause, the network is slow, or the replica's relay "
+        "logs are full because it applies transactions too slowly or not at all",
     ),
     "replica-not-applying": ProblemKind(
         "degraded",
@@ -656,7 +693,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "with `doctor --replica-user`: a replica applies nothing",
         _START_REPLICA_ADVICE,
         "on the replica: `START REPLICA`",
-        "its applier was stopped",
+        "the replica's applier (SQL thread) was stopped",
         is_broken=True,
     ),
     "replica-applies-late": ProblemKind(
@@ -664,10 +701,10 @@ _REPLICA_PROBLEM_KINDS: Final = {
         None,
         "with `doctor --replica-user`: a replica applies more than a minute late",
         "check what the replica's applier waits for",
-        "on the replica: `SHOW PROCESSLIST` shows what it applies; replica_parallel_workers is how "
-        "many do",
-        "its disk is slow, a transaction is large, a table has no primary key, or too few workers "
-        "apply in parallel",
+        "on the replica: `SHOW PROCESSLIST` shows what is being applied; "
+        "replica_parallel_workers sets how many threads apply in parallel",
+        "the replica's disk is slow, a transaction is large, a table has no primary key, or too "
+        "few workers apply in parallel",
     ),
     "queries-refused": ProblemKind(
         "degraded",
@@ -680,24 +717,26 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "degraded",
         _REPLICAS_LOCKED_OUT_ALERT,
         "a member refuses the login of replicas (error 1045)",
-        "give the replicas the right password, or set the one that they have",
+        "give the replicas the right password, or set the replicas' current password on the relay",
         "on each replica: `STOP REPLICA; CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = '...'; "
         "START REPLICA`. Or set the password that they have: `kingbus user set USER "
         "--password-file FILE`",
-        "their user, password or certificate is not accepted, or the user may not replicate; "
-        "`kingbus audit` shows what was changed",
+        "the replicas' user, password or certificate is not accepted, or the user may not "
+        "replicate; `kingbus audit` shows what was changed",
         is_broken=True,
-        mild_if="all known replicas are attached",
+        mild_if="all known replicas are attached, so the refused login comes from an unknown "
+        "client",
     ),
     "replicas-refused": ProblemKind(
         "degraded",
         _REPLICAS_LOCKED_OUT_ALERT,
-        "in the last five minutes, a member had no room for more clients",
+        "in the last five minutes, a member refused clients because it had reached its "
+        "connection limit",
         _RAISE_FILE_LIMIT_ADVICE,
         f"{_RAISE_FILE_LIMIT_ADVICE}, or add members; `kingbus "
         "server status` shows who is attached",
-        "a member takes as many clients as its limit of open files allows, and three quarters of "
-        "them from one address",
+        "a member accepts only as many clients as its limit of open files allows, and at most "
+        "three quarters of them from one address",
         is_broken=True,
     ),
 }
@@ -706,7 +745,7 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
     "archive-behind": ProblemKind(
         "warning",
         Alert("KingbusArchiveBehind", "5m"),
-        "files are not archived, or more than ten minutes late",
+        "binlog files are not being archived, or are archived more than ten minutes late",
         "make the archive writable",
         "make the archive writable: missing files are then written automatically; `kingbus archive "
         "status` shows the progress",
@@ -715,7 +754,8 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
     "archive-clear": ProblemKind(
         "warning",
         _ARCHIVE_ENCRYPTION_ALERT,
-        "the log is encrypted but the archive is not, or a member is too old to encrypt it",
+        "the members' logs are encrypted but the binlog archive is not, or a member's version is "
+        "too old to encrypt the archive",
         "set archive.encrypt.key-file on every member, and restart one at a time",
         "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in "
         "a file with mode 0600, set archive.encrypt.key-file on every member, and restart one at "
@@ -725,28 +765,32 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
     "archive-key": ProblemKind(
         "warning",
         _ARCHIVE_ENCRYPTION_ALERT,
-        "a member lacks a key of the archive, so it cannot use the files under that key",
+        "a member lacks one of the archive's encryption keys, so it cannot use the files "
+        "encrypted with that key",
         "copy the file in archive.encrypt.key-file from a member that has the key",
         "copy the file in archive.encrypt.key-file from a member that has the key: it is read "
         "within a minute. If the setting is missing, add it and restart the member",
-        "while this member leads, files may be purged before they are archived",
+        "while this member is the leader, binlog files may be purged before they are archived",
     ),
     "archive-gap": ProblemKind(
         "warning",
         _ARCHIVE_INCOMPLETE_ALERT,
-        "files are missing in the archive, and no registered backup is from after them",
+        "binlog files are missing in the archive, and no registered backup is newer than that gap",
         "make a new backup, and register it with kingbus backup note",
         "make a new backup, as older ones cannot be brought past the gap, and register it: "
         "`kingbus backup note after-gap --backup FILE`. This warning also ends once the files "
         "before the gap are deleted (archive.keep)",
-        cause="they were purged before they were archived",
+        cause="the missing binlog files were purged before they were archived",
     ),
     "archive-over-limit": ProblemKind(
         "warning",
         Alert("KingbusArchiveOverLimit", "1h"),
-        "the archive stays over archive.keep or archive.keep-size, since its old files are needed",
-        "release the files as the problem says, or raise the limit",
-        cause="the log, a registered backup, a recovery or a reader still needs the oldest files",
+        "the binlog archive stays over archive.keep or archive.keep-size, since its old files "
+        "are needed and cannot be deleted",
+        "remove whatever still needs the oldest archived files, as the problem describes, or "
+        "raise the limit",
+        cause="the relay's log, a registered backup, a point-in-time recovery or a reader "
+        "still needs the oldest archived files",
     ),
     "archive-damaged": ProblemKind(
         "degraded",
@@ -755,7 +799,7 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
         "move the named objects out of the archive, and a minute later run kingbus archive verify",
         "move the named objects out of the archive: files that the log still has are archived "
         "again within a minute. After that: `kingbus archive verify`",
-        "the store returned different data than was written",
+        "the archive's storage returned different data than was written",
         is_broken=True,
     ),
 }

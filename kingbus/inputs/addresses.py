@@ -84,7 +84,7 @@ class Address:
         if not colon or not host or (":" in host and not bracketed):
             raise ValueError("must be HOST:PORT")
         if not port.isascii() or not port.isdigit() or len(port) > 99 or int(port) > 65535:
-            raise ValueError("the port must be a number up to 65535")
+            raise ValueError("the port must be a number from 0 to 65535")
         if re.search(r"[\s/@]", host):
             raise ValueError("must be HOST:PORT")
         return cls(host=host, port=int(port))
@@ -107,7 +107,9 @@ class Address:
         elif ":" not in text or text.endswith("]"):
             text = f"{text}:{port}"
         elif text.count(":") > 1 and not text.startswith("["):
-            raise ValueError("must be HOST:PORT, with an IPv6 address in brackets")
+            raise ValueError(
+                "must be HOST:PORT, with an IPv6 address in brackets, such as [::1]:3306"
+            )
         return cls.parse(text)
 
     @property
@@ -150,14 +152,18 @@ class Url:
         except ValueError:
             raise ValueError("must be http://HOST:PORT") from None
         if parts.scheme == "https" and not secure:
-            raise ValueError("write http://: members talk over TLS by themselves")
+            raise ValueError(
+                "write http:// in the peer URL, not https://: members talk over TLS by themselves"
+            )
         if parts.scheme not in {"http", "https"}:
             raise ValueError("must be http://HOST:PORT")
         if parts.path not in {"", "/"} or parts.query or parts.fragment or parts.username:
             raise ValueError(f"must be only {parts.scheme}://HOST:PORT")
         address = Address.parse(parts.netloc)
         if address.is_wildcard and not wildcard:
-            raise ValueError("must be an address that others can reach, not a wildcard")
+            raise ValueError(
+                "must be an address that others can reach, not a wildcard such as 0.0.0.0"
+            )
         if address.port == 0:
             raise ValueError("needs a port")
         return cls(address=address, scheme=parts.scheme)

@@ -53,7 +53,10 @@ def describe_connection_failure(error: BaseException) -> str:
     causes = list(_exception_chain(error))
     for cause in causes:
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return f"its certificate is not valid: {cause.verify_message}"
+            return (
+                "its certificate is not valid, so TLS with the server failed: "
+                f"{cause.verify_message}"
+            )
         if isinstance(cause, ssl.SSLError) and not isinstance(cause, ssl.SSLWantReadError):
             reason = getattr(cause, "reason", None) or "the connection was closed"
             return f"TLS failed: {reason.replace('_', ' ').lower()}"
@@ -62,7 +65,7 @@ def describe_connection_failure(error: BaseException) -> str:
         if isinstance(cause, OSError) and cause.errno and not isinstance(cause, ssl.SSLError):
             return os.strerror(cause.errno)
     if any("Timeout" in type(cause).__name__ for cause in causes):
-        return "no answer in time"
+        return "no answer in time from the server"
     return "the connection failed or was closed"
 
 

@@ -175,14 +175,17 @@ class TablePatterns:
         """
         found = {each.text: each for each in (_parse_table_pattern(text.strip()) for text in texts)}
         if not found:
-            raise ValueError("must name at least one table, as DB.TABLE or DB.*")
+            raise ValueError(
+                "must name at least one table, as DB.TABLE or DB.* (all tables of a database)"
+            )
         if len(found) > TABLE_PATTERNS_MAX:
-            raise ValueError(f"must have at most {TABLE_PATTERNS_MAX} patterns")
+            raise ValueError(f"must have at most {TABLE_PATTERNS_MAX} patterns of table names")
         included = [each for text, each in found.items() if not text.startswith("!")]
         excluded = [each for text, each in found.items() if text.startswith("!")]
         if not included:
             raise ValueError(
-                "has only exclusions: add the tables to exclude them from, such as DB.* or *.*"
+                "has only exclusions (table patterns with !): add the tables to exclude them "
+                "from, such as DB.* or *.*"
             )
 
         def as_written(patterns: list[Pattern]) -> _PatternIndex:
@@ -432,15 +435,17 @@ def _parse_name(name: str, text: str) -> NamePattern:
         raise ValueError(_syntax_error_text(text))
     if sum(map(len, pieces)) > NAME_CHARACTERS_MAX:
         raise ValueError(
-            f"has '{escape_and_truncate(text, 140)}': a name has "
-            f"at most {NAME_CHARACTERS_MAX} characters"
+            f"has '{escape_and_truncate(text, 140)}': a database or table name has at most "
+            f"{NAME_CHARACTERS_MAX} characters"
         )
     return NamePattern(tuple(pieces))
 
 
 def _syntax_error_text(text: str) -> str:
     if not text:
-        return "has an empty pattern: write DB.TABLE or DB.* on each side of a comma"
+        return (
+            "has an empty pattern in the table list: write DB.TABLE or DB.* on each side of a comma"
+        )
     if text.count("`") % 2:
         advice = "a backtick is not closed"
     elif "%" in text:

@@ -31,14 +31,19 @@ def read_text(path: Path, bytes_max: int) -> str:
     except OSError as error:
         raise TextFileError(os.strerror(error.errno or 0)) from error
     except ValueError:
-        raise TextFileError("no file can have this name") from None
+        raise TextFileError(
+            "no file can have this name, as the path has an invalid character"
+        ) from None
     if len(raw) > bytes_max:
-        raise TextFileError(f"is larger than {bytes_max} bytes; is it the right file?")
+        raise TextFileError(
+            f"is larger than {bytes_max} bytes, too large for a configuration or secret; is it "
+            "the right file?"
+        )
     encoding = next((name for mark, name in _ENCODINGS_BY_BOM if raw.startswith(mark)), "utf-8")
     try:
         text = raw.decode(encoding)
     except UnicodeDecodeError:
-        raise TextFileError("is not text in UTF-8; save it in that encoding") from None
+        raise TextFileError("is not text in UTF-8; save the file in that encoding") from None
     if "\0" in text:
-        raise TextFileError("is not text in UTF-8: it has NUL bytes, as UTF-16 does")
+        raise TextFileError("is not text in UTF-8: the file has NUL bytes, as UTF-16 files do")
     return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")

@@ -40,7 +40,7 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
     text = _scalar_to_text(value)
     if _UNITLESS_NUMBER_REGEX.fullmatch(text):
         if needs_unit:
-            raise ValueError("needs a unit; write it like 100ms, 30s, 1h30m or 7d")
+            raise ValueError("needs a unit; write the duration like 100ms, 30s, 1h30m or 7d")
         total = _parse_number(text)
     else:
         total, end = 0.0, 0
@@ -49,11 +49,13 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
             if part is None or part[2].lower() not in _SECONDS_PER_UNIT:
                 raise ValueError(_INVALID_DURATION_MESSAGE)
             if part[2] == "M":
-                raise ValueError("M could be minutes or months; write min, or days such as 30d")
+                raise ValueError(
+                    "the duration unit M could be minutes or months; write min, or days such as 30d"
+                )
             total += _parse_number(part[1]) * _SECONDS_PER_UNIT[part[2].lower()]
             end = part.end()
     if total > DURATION_SECONDS_MAX:
-        raise ValueError("must be at most 365000d")
+        raise ValueError("must be at most 365000d, the longest duration")
     return total
 
 
@@ -61,7 +63,7 @@ def parse_seconds(value: object) -> int:
     """Parse a duration for a setting that is kept in whole seconds. Raises ValueError."""
     seconds = round(parse_duration(value), 6)
     if not seconds.is_integer():
-        raise ValueError("must be a whole number of seconds")
+        raise ValueError("must be a whole number of seconds, such as 30s")
     return int(seconds)
 
 
@@ -118,7 +120,9 @@ def parse_time(text: str) -> float:
     try:
         found = datetime.fromisoformat(text.strip())
     except ValueError:
-        raise ValueError("not a time; write it like 2026-11-21 16:00:00 (UTC)") from None
+        raise ValueError(
+            "not a time; write the date and time like 2026-11-21 16:00:00 (UTC)"
+        ) from None
     seconds = (found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp()
     # Clamp the result to the years 1 to 9999, because a time zone offset can lead beyond them.
     return min(max(seconds, _TIMESTAMP_MIN), _TIMESTAMP_MAX)

@@ -38,7 +38,7 @@ def parse_integer(value: object, *, least: int | None = None, most: int | None =
     elif _HEXADECIMAL_REGEX.fullmatch(text):
         number = int(text, 16)
     else:
-        raise ValueError("must be a number, in digits and without a fraction")
+        raise ValueError("must be a number, in digits and without a fraction, such as 42")
     if least is not None and number < least:
         raise ValueError(f"must be at least {least}")
     if most is not None and number > most:
@@ -79,7 +79,7 @@ def parse_list(value: object) -> list[str]:
     """Return the items of a list, or of a text with commas or line breaks between them."""
     items = value if isinstance(value, (list, tuple)) else [value]
     if not all(isinstance(item, str) for item in items):
-        raise ValueError("must be a list of values, or values with commas between them")
+        raise ValueError("must be a list of values, or one text with commas between the values")
     parts = (part.strip() for item in items for part in re.split(r"[,\n]", str(item)))
     return [part for part in parts if part]
 

@@ -226,7 +226,10 @@ class Cluster:
     def _check_new_member(self, member: Member) -> None:
         check_member_name(member.name)
         if member.id in self.removed:
-            raise RemovedMemberError(f"id {member.id:x} was removed and never comes back")
+            raise RemovedMemberError(
+                f"member id {member.id:x} was removed from the cluster, and a removed id never "
+                "comes back"
+            )
         if member.id in self:
             raise DuplicateMemberError(f"id {member.id:x} exists already")
         if self.named(member.name) is not None:
@@ -343,8 +346,8 @@ class Cluster:
             if change.kind is ChangeKind.REPLACE:
                 what = f"{self.require(change.replaced).name} by {what}"
             raise UnhealthyClusterError(
-                f"{change.kind.value} {what}: {needed} of the {len(voters)} voters {when} must be"
-                f" up; up now: {', '.join(present) or 'none'}",
+                f"cannot {change.kind.value} {what}: {needed} of the {len(voters)} voters {when} "
+                f"must be up for a majority; up now: {', '.join(present) or 'none'}",
                 hint=self._majority_advice(change, voters, up),
             )
 
@@ -355,12 +358,18 @@ class Cluster:
         if voters - up != {change.member.id}:
             return ""
         if change.kind is ChangeKind.UPDATE:
-            return "Let a new member replace it instead, or add a voter first."
+            return (
+                "A voter counts as down while its address changes. Let a new member replace it "
+                "instead, or add a voter first."
+            )
         if change.member.id in self:
             # Give no advice for an existing learner that is down, because the advice below is for a
             # member that has not started yet.
             return ""
-        return "It has not started yet: add it as a learner, start it, and let it catch up first."
+        return (
+            "The new member has not started yet: add it as a learner, start it, and let it catch "
+            "up first."
+        )
 
 
 def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
@@ -379,7 +388,7 @@ def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         name, equals, url = part.partition("=")
         if not equals:
-            add_problem("each part is name=url", part)
+            add_problem("each member must be written as name=url", part)
             continue
         try:
             check_member_name(name)

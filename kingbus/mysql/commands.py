@@ -224,10 +224,12 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
     if count == 0:
         return
     if count > QUERY_ATTRIBUTES_MAX:
-        raise MalformedPacketError(f"{count} query attributes, at most {QUERY_ATTRIBUTES_MAX}")
+        raise MalformedPacketError(
+            f"the query has {count} query attributes, at most {QUERY_ATTRIBUTES_MAX} are allowed"
+        )
     nulls = reader.take((count + 7) // 8, "null bitmap of query attributes")
     if reader.uint(1, "new-parameters flag") != 1:
-        raise MalformedPacketError("query attributes without their types")
+        raise MalformedPacketError("the client sent query attributes without their types")
     types = []
     for _ in range(count):
         types.append(reader.uint(2, "type of a query attribute") & 0xFF)

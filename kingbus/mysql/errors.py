@@ -293,8 +293,8 @@ def work_limit_exceeded_error(of: str, limit: int) -> MySQLError:
     return MySQLError(
         3170,
         "HY000",
-        f"Capacity of {limit} steps for '{of[:64]}' exceeded. "
-        "The statement asks for more work than one statement may",
+        f"Capacity of {limit} steps for '{of[:64]}' exceeded. The statement needs more "
+        "computation than the relay allows for one statement",
     )
 
 
@@ -533,12 +533,17 @@ def new_gap_reconnect_error() -> MySQLError:
     """Build error 1105 for a gap in the log that appeared during the dump. The replica then
     reconnects with its current GTID set, which may already include the missing transactions.
     """
-    return internal_error("A gap was accepted since this dump began; connect again")
+    return internal_error(
+        "A gap was accepted since this dump began: the relay has skipped lost transactions; "
+        "connect again"
+    )
 
 
 def channel_removed_error(reason: str) -> MySQLError:
     """Build error 1236: the channel that the replica reads is gone for good."""
-    return fatal_dump_error(f"The relay has nothing more to send: {reason}")
+    return fatal_dump_error(
+        f"The relay has nothing more to send, because the replica's channel is gone: {reason}"
+    )
 
 
 ERROR_MESSAGE_CHARS_MAX: Final = 512
@@ -615,8 +620,8 @@ def same_server_uuid_error(uuid: str) -> MySQLError:
 def replica_ahead_retry_error() -> MySQLError:
     """Build error 1105: the replica is ahead of a relay that may still be behind its source."""
     return internal_error(
-        "The replica has more than this relay, which has not received yet all that its source has; "
-        "try again later"
+        "The replica has more transactions than this relay, which has not received yet all "
+        "transactions of its source; try again later"
     )
 
 
@@ -632,7 +637,8 @@ def replica_diverged_error(what: str) -> MySQLError:
     )
     return fatal_dump_error(
         f"The replica has transactions that the source has lost: while it waited for {shown}, the "
-        "relay received others under that name. Rebuild the replica: if started, it would diverge",
+        "relay received different transactions under that name. Rebuild the replica: if started, "
+        "it would diverge",
         DumpStopReason.REPLICA_AHEAD,
     )
 
@@ -644,9 +650,9 @@ def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
     file that is now served as `rising_name`.
     """
     return fatal_dump_error(
-        f"'{name}' of the first source never reached the relay: take a new snapshot. If the "
-        "position is from after the failover and before this user got --queries-as or --tables, "
-        f"ask for '{rising_name}' instead"
+        f"'{name}' of the first source never reached the relay: take a new snapshot of the "
+        "tables. If the binlog position is from after the failover and before this user got "
+        f"--queries-as or --tables, ask for '{rising_name}' instead"
     )
 
 

@@ -279,7 +279,7 @@ def decode_err(payload: bytes) -> MySQLError:
     """Decode an ERR packet into a MySQLError. Raises MalformedPacketError."""
     reader = PayloadFieldReader(payload)
     if reader.uint(1, "packet type") != 0xFF:
-        raise MalformedPacketError("not an ERR packet")
+        raise MalformedPacketError("expected a MySQL error packet, but this is not an ERR packet")
     code = reader.uint(2, "error number")
     text = reader.rest()
     if text[:1] == b"#":

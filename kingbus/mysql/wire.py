@@ -25,7 +25,9 @@ class PayloadFieldReader:
     def take(self, count: int, field: str) -> bytes:
         """Read exactly `count` bytes."""
         if count > self.remaining:
-            raise MalformedPacketError(f"{field} needs {count} bytes, {self.remaining} are left")
+            raise MalformedPacketError(
+                f"the packet's field {field} needs {count} bytes, {self.remaining} are left"
+            )
         start = self._offset
         self._offset += count
         return self._data[start : self._offset]
@@ -60,7 +62,7 @@ class PayloadFieldReader:
         """Read a string up to the next NUL, and skip the NUL."""
         end = self._data.find(b"\0", self._offset)
         if end < 0:
-            raise MalformedPacketError(f"{field} has no closing NUL")
+            raise MalformedPacketError(f"the packet's field {field} has no closing NUL byte")
         value = self._data[self._offset : end]
         self._offset = end + 1
         return value

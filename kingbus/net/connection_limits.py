@@ -280,7 +280,7 @@ class ConnectionLimiter:
         self._refused_at = trio.current_time()
         if self._is_log_line_due("refuse"):
             _log.warning(
-                "connections are refused: too many are open",
+                "new connections are refused: too many are open on this port",
                 port=self.what,
                 host=host,
                 connections=len(self),

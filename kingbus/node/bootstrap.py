@@ -159,8 +159,8 @@ def decide(
     decision = _decide_start(config)
     if identity is not None and identity.member_id != decision.member.id:
         raise RestartError(
-            f"the data directory belongs to member {identity.member_id:x}; by name and"
-            f" initial-cluster this is {decision.member.id:x}",
+            f"the data directory belongs to member {identity.member_id:x}, but the settings name "
+            f"and initial-cluster give this node the member id {decision.member.id:x}",
             hint="Set data-dir to this member's own directory, or to an empty directory.",
         )
     return decision
@@ -184,7 +184,9 @@ def _decide_start(config: BootstrapConfig) -> Start:
     for what, found in (("name", names), ("peer URL", urls)):
         repeated = sorted({each for each in found if found.count(each) > 1})
         if repeated:
-            raise BootstrapError(f"initial-cluster has the {what} {repeated[0]} twice")
+            raise BootstrapError(
+                f"the setting initial-cluster lists the {what} {repeated[0]} more than once"
+            )
     member = cluster.named(config.name)
     if member is None:
         raise BootstrapError(f"initial-cluster does not name this member, {config.name}")
@@ -412,7 +414,10 @@ def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
     if member is None:
         other = cluster.at(own)
         if other is not None:
-            return f"the cluster has {own} under the name {other.name}, not {config.name}"
+            return (
+                f"the cluster has registered the peer URL {own} under the name {other.name}, but "
+                f"this node is named {config.name}"
+            )
         return f"the cluster has no member {config.name}: add it first (kingbus member add)"
     problems = []
     if own not in member.peer_urls:
@@ -467,8 +472,8 @@ async def _prepare_restart(
                     hint="Repeat it: kingbus storage recover --force-new-cluster",
                 )
             raise RestartError(
-                f"the database is of cluster {cluster.cluster_id:x}, the directory of"
-                f" {identity.cluster_id:x}"
+                f"the node's database is of cluster {cluster.cluster_id:x}, but its data "
+                f"directory belongs to cluster {identity.cluster_id:x}"
             )
     if identity.member_id in cluster.removed:
         raise MemberRemovedError(f"{identity.name} was removed from the cluster")
@@ -567,8 +572,9 @@ async def check_log_not_stale(
         if (hard_state.term, last_index) < known:
             term, index = known
             raise StaleDirectoryError(
-                f"the log here ends in term {hard_state.term} at index {last_index}, but"
-                f" this member has acknowledged index {index} in term {term} to {url}"
+                f"Raft entries are missing: the log here ends in term {hard_state.term} at index "
+                f"{last_index}, but this member has acknowledged index {index} in term {term} to "
+                f"the member at {url}"
             )
 
 
@@ -592,8 +598,9 @@ def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> Boots
     return BootstrapError(
         f"{teller} says that {name} has taken part in the cluster before, but its data directory"
         f" {'was' if took_part_again else 'is'} empty",
-        hint=f"It has forgotten its votes, so it needs a new id. {condition} this at another "
-        f"member, then start the node again: {_member_replace_command(name)}",
+        hint="The member has lost its record of Raft votes, so it needs a new member id. "
+        f"{condition} this at another member, then start the node again: "
+        f"{_member_replace_command(name)}",
     )
 
 

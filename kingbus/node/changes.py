@@ -79,7 +79,10 @@ def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> Mem
         case ConfChangeType.ADD_NODE | ConfChangeType.ADD_LEARNER_NODE:
             is_learner = operation.type is ConfChangeType.ADD_LEARNER_NODE
             if member.learner != is_learner:
-                raise MembershipError(f"the change of {member.name} is inconsistent")
+                raise MembershipError(
+                    f"the change of member {member.name} is inconsistent: its type and its member "
+                    "description disagree on whether the member is a learner"
+                )
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
 
@@ -90,7 +93,10 @@ def _parse_replacement(operations: Sequence[ConfChangeSingle], context: bytes) -
     added, removed = operations
     member = _parse_member_context(context, added.node_id)
     if added.node_id == removed.node_id or member.learner:
-        raise MembershipError(f"the replacement by {member.name} is inconsistent")
+        raise MembershipError(
+            f"the replacement of a voter by {member.name} is inconsistent: the new member is a "
+            "learner, or is the replaced member itself"
+        )
     return MemberChange(kind=ChangeKind.REPLACE, member=member, replaced=removed.node_id)
 
 
@@ -126,7 +132,10 @@ def _parse_member_context(context: bytes, member_id: int) -> Member:
     try:
         described.ParseFromString(context)
     except DecodeError:
-        raise MembershipError(f"the change of {member_id:x} has an unreadable context") from None
+        raise MembershipError(
+            f"the change of member {member_id:x} in the Raft log has an unreadable context (the "
+            "member's description)"
+        ) from None
     if described.member_id != member_id:
         raise MembershipError(f"a change of {member_id:x} describes {described.member_id:x}")
     return Member.from_context(described)

@@ -118,7 +118,10 @@ class LogCompaction:
         await self._snapshots.sync()
         await self._runner(self._log.truncate_before, first)
         self._cut_to = 0
-        _log.info("the log was cut", first_index=first)
+        _log.info(
+            "the log was cut: purged entries were removed from the start of the Raft log",
+            first_index=first,
+        )
 
     # --- installing snapshots ---
 

@@ -94,13 +94,14 @@ def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardSt
     first, last = log.first_index(), log.last_index()
     if commit > last:
         raise RestartError(
-            f"the log ends at index {last}, but index {commit} was committed and"
-            f" {applied} applied: entries are missing",
+            f"the log ends at Raft index {last}, although entries up to {commit} were committed "
+            f"and entries up to {applied} were applied: entries are missing from the log",
             hint=f"The log was damaged or replaced: {REPLACE_MEMBER_ADVICE}.",
         )
     if applied + 1 < first:
         raise RestartError(
-            f"the log begins at index {first}, but only {applied} was applied",
+            f"the log begins at index {first}, but the node's database has applied Raft entries "
+            f"only up to {applied}, so the entries in between are missing",
             hint=f"The database was damaged or replaced: {REPLACE_MEMBER_ADVICE}.",
         )
     return HardState(recorded.term, recorded.vote, commit)

@@ -82,14 +82,18 @@ async def dial_back(
             dial=dial,
         )
     except TransportError as error:
-        raise DialBackError(f"{name} cannot be reached from here: {error}") from error
+        raise DialBackError(
+            f"the joining node {name} cannot be reached from here at its peer URL {url}: {error}"
+        ) from error
     try:
         found = json.loads(reply.body) if reply.status == 200 else {}
         joining, theirs = found.get("joining"), found.get("token")
     except (ValueError, AttributeError, RecursionError):
         joining = theirs = None
     if joining != name or theirs != token:
-        raise DialBackError(f"the node at {url} is not the {name} that sent the request")
+        raise DialBackError(
+            f"the node at {url} is not the node {name} that sent the request to join the cluster"
+        )
 
 
 def is_replacement_member(member: Member, cluster: Cluster) -> bool:
@@ -134,5 +138,7 @@ async def check_replacement_address(
             )
             return
     raise CallRefusedError(
-        403, f"the requesting node is not reached at {', '.join(member.peer_urls)}"
+        403,
+        "the requesting node is not reached at its registered peer URL "
+        f"{', '.join(member.peer_urls)}, so its identity cannot be verified",
     )

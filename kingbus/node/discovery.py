@@ -166,7 +166,9 @@ def register_discovery_calls(
 
     async def health(caller: int, _body: bytes) -> bytes:
         if requires_tls() and not caller:
-            raise CallRefusedError(403, "health: only for members")
+            raise CallRefusedError(
+                403, "health: only for members, because this cluster requires peer certificates"
+            )
         status = node.status()
         return json.dumps(
             {

@@ -66,8 +66,8 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
     members, applied = database.members(), database.applied()
     if applied > log.last_index():
         raise RestartError(
-            f"the log ends at index {log.last_index()}, but {applied} was applied: entries are "
-            "missing",
+            f"the log ends at Raft index {log.last_index()}, although the database has applied "
+            f"entries up to {applied}: entries are missing from the log",
             hint="The log was damaged or replaced. Recover another member, if possible.",
         )
     cluster = Cluster(cluster_id=identity.cluster_id)
@@ -78,8 +78,8 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
         unfinished = cluster.cluster_id in identity.former_ids
         if cluster.cluster_id != identity.cluster_id and not unfinished:
             raise RestartError(
-                f"the database is of cluster {cluster.cluster_id:x}, the directory of"
-                f" {identity.cluster_id:x}"
+                f"the node's database is of cluster {cluster.cluster_id:x}, but its data "
+                f"directory belongs to cluster {identity.cluster_id:x}"
             )
         begin = max(begin, applied + 1)
     for entry in _read_entries_from(log, begin):

@@ -250,6 +250,7 @@ class Handover:
 
         if not others:
             raise TransferError(
-                "no other voter is up to take over", hint="Bring another voter up, or add one."
+                "no other voter is up to take over the cluster's leadership",
+                hint="Bring another voter up, or add one.",
             )
         return min(others, key=order)

@@ -398,8 +398,9 @@ class RaftDriver:
                 # The local log has lost entries, because a heartbeat's commit index never exceeds
                 # what this member has acknowledged as durable.
                 raise StaleDirectoryError(
-                    f"the log here ends at index {raw.last_index}, but the leader knows that this"
-                    f" member had everything up to {message.commit}"
+                    f"Raft entries are missing: the log here ends at index {raw.last_index}, but "
+                    f"this member earlier acknowledged entries up to {message.commit} to the "
+                    "leader"
                 )
             if self._is_leaders_append(message) and self.intake.put(message):
                 self._step_delayed_appends()
@@ -558,7 +559,9 @@ class RaftDriver:
             return
         (old_role, old_term, old_leader), self._seen = self._seen, seen
         if old_role is Role.LEADER and seen[:2] != (old_role, old_term):
-            self._give_up_leadership(ProposalLostError(f"leadership of term {old_term} was lost"))
+            self._give_up_leadership(
+                ProposalLostError(f"this node's leadership of Raft term {old_term} was lost")
+            )
             self._sent_snapshots.forget()
         if seen[:2] != (old_role, old_term) and raw.role is Role.LEADER:
             self.peers.begin_leading()
@@ -740,7 +743,8 @@ class RaftDriver:
         """
         if len(data) > ENTRY_BYTES_MAX:
             raise EntryTooLargeError(
-                f"an entry of {len(data)} bytes; at most {ENTRY_BYTES_MAX} are possible"
+                f"a Raft entry of {len(data)} bytes is too large; at most {ENTRY_BYTES_MAX} bytes "
+                "are possible"
             )
         self.check_leader()
         if checksum is None:

@@ -80,7 +80,8 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
                 log.close()
             if survivor.is_alone and not survivor.unfinished:
                 raise CannotForceClusterError(
-                    f"{identity.name} is already the only member of its cluster: start it"
+                    f"{identity.name} is already the only member of its cluster: start it "
+                    "normally, since no new cluster is needed"
                 )
             yield ExaminedMember(
                 name=identity.name,

@@ -47,13 +47,14 @@ def repair_directory(
         if not directory.log_path.is_dir():
             raise RepairRefusedError(
                 f"{data_dir} has no log",
-                hint=f"If the member never ran, start it. Otherwise {REPLACE_MEMBER_ADVICE}.",
+                hint="If this member has never run, there is nothing to repair, so just "
+                f"start the node. Otherwise {REPLACE_MEMBER_ADVICE}.",
             )
         theirs = int(api.get_status()["cluster_id"], 16)
         if theirs != directory.identity.cluster_id:
             raise RepairRefusedError(
-                f"{data_dir} belongs to a member of cluster {directory.identity.cluster_id:x},"
-                f" {api.url} to one of cluster {theirs:x}",
+                f"{data_dir} belongs to a member of cluster {directory.identity.cluster_id:x}, "
+                f"but the node at {api.url} belongs to a different cluster, {theirs:x}",
                 hint="Repair from a member of the cluster that the data directory belongs to.",
             )
         is_explained = False
@@ -98,14 +99,17 @@ def _repair_database(directory: DataDirectory, keys: Keyring, *, compares: bool)
             return
         if log.first_index() > 1 and not can_rebuild_database(directory):
             raise RepairRefusedError(
-                f"the database is damaged, and the log, which begins at index {log.first_index()},"
-                f" cannot rebuild it: {problem}",
+                "the node's database is damaged, and the log, which begins at index "
+                f"{log.first_index()}, cannot rebuild it: {problem}",
                 hint=REPLACE_MEMBER_ADVICE,
             )
     finally:
         log.close()
     aside = directory.move_database_aside()
-    yield f"{path}: renamed to {aside.name}; the next start rebuilds it from the log ({problem})"
+    yield (
+        f"{path}: renamed to {aside.name}; the next start rebuilds it from the log, because this "
+        f"database is damaged ({problem})"
+    )
 
 
 def _find_database_damage(path: Path, log: LogStore, *, compares: bool) -> StorageError | None:

@@ -104,7 +104,8 @@ def _check_free_disk_space(data_dir: Path, plan: Plan) -> None:
     if free < needed:
         raise RestoreError(
             f"{data_dir} has {format_size(free)} free, and {format_size(needed)} is needed",
-            hint="Free some space, or make reserve-data-size smaller: the archive serves the rest.",
+            hint="Free some disk space, or lower reserve-data-size. Binlog files that do not "
+            "fit are then served from the archive.",
         )
 
 

@@ -51,7 +51,7 @@ def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
     if is_source(status, facts):
         raise KingbusError(
             f"{address} is the source",
-            hint="to make it a replica, replace it first: "
+            hint="to make this server a replica, first make another server the source: "
             "kingbus source failover --to HOST:PORT --promote USER",
         )
 
@@ -59,7 +59,8 @@ def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
 def check_not_in_replication_group(facts: Facts) -> None:
     if facts.is_in_group:
         raise KingbusError(
-            f"{facts.address} belongs to a group, whose own replication keeps it up to date"
+            f"{facts.address} belongs to a group of servers that replicate among themselves, so "
+            "it cannot become a replica of the relay"
         )
 
 
@@ -72,7 +73,10 @@ def check_new_replica_can_join(
     address, status = facts.address, member.api.get_binlog_syncer_status(channel=channel)
     for name in {each["name"] for each in member.api.get_channels() if each["source"]} - {channel}:
         if is_source(member.api.get_binlog_syncer_status(channel=name), facts):
-            raise KingbusError(f"{address} is the source of another channel, or has its id")
+            raise KingbusError(
+                f"{address} is the source of another channel of this relay, or has the same "
+                "server UUID or server_id as that source"
+            )
     if not facts.dialect.is_mariadb and server.rows("SELECT @@GLOBAL.gtid_mode")[0][0] != "ON":
         hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
         raise KingbusError(f"{address} has no GTIDs", hint=hint)
@@ -83,7 +87,8 @@ def check_new_replica_can_join(
             continue
         if entry.identity == facts.uuid:
             raise KingbusError(
-                f"{address} has the identity of {entry.address}: {facts.uuid}",
+                f"{address} has the identity of {entry.address}, a server that the cluster has "
+                f"already recorded: {facts.uuid}",
                 hint="give a copy its own server_id and delete its auto.cnf. If the server has "
                 f"moved: kingbus instance remove {quote_shell_word(entry.address)}",
             )
@@ -102,8 +107,8 @@ def check_new_replica_can_join(
     # reject the record only at the end, after the server has been reconfigured.
     if not status.get("keeps_instances"):
         raise KingbusError(
-            f"{address} cannot be recorded: the relay has not pulled from a source yet, "
-            "or a member is too old for this",
+            f"{address} cannot be recorded as a replica: the relay has not replicated from a "
+            "source yet, or a cluster member runs a kingbus version that is too old",
             hint="kingbus cluster upgrade-check",
         )
 
@@ -129,6 +134,7 @@ def _check_source_does_not_wait(status: SyncerStatusData, server: Server, accoun
             and semi_sync.clients == semi_sync.needed
         ):
             raise KingbusError(
-                f"commits at the source wait for {server.address}",
+                f"commits at the source wait for {server.address} as a semi-sync replica, so "
+                "moving it to the relay would block them",
                 hint=BEFORE_MOVING_REPLICA_ADVICE,
             )

@@ -46,7 +46,10 @@ def get_source_address(status: SyncerStatusData) -> str:
     """Return the address of the relay's source. Raises KingbusError if no source is stored."""
     if address := status["current_addr"] or status["mysql_addr"]:
         return address
-    raise KingbusError("no source is stored", hint="store one first: kingbus source set")
+    raise KingbusError(
+        "no source is stored in the relay's configuration",
+        hint="configure the source server first: kingbus source set",
+    )
 
 
 def switch_on(
@@ -94,14 +97,19 @@ def switch_on(
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
             return None
         texts = [f"{each['text']} ({each['action']})" for each in now.get("problems", ())]
-        return "; ".join(texts) or "the relay has not seen yet that commits are safe"
+        return "; ".join(texts) or (
+            "the relay has not seen yet that commits are safe, meaning that each commit waits "
+            "for its acknowledgement"
+        )
 
     def acknowledge(*, is_on: bool) -> None:
         member.api.patch_binlog_syncer_config({"semi_sync": is_on}, channel=channel)
 
     def poll_lockout_warning() -> str | None:
         is_warned = any(each["code"] == LOCKOUT_RISK_CODE for each in status().get("problems", ()))
-        return "the relay's next check of its privileges" if is_warned else None
+        return (
+            "the relay has not noticed its new privilege at the source yet" if is_warned else None
+        )
 
     before = status()
     if before["status"] == "stopped":
@@ -111,7 +119,7 @@ def switch_on(
     # Refuse a leader of an older version, which would never report that commits are safe.
     if "commits_are_safe" not in before:
         raise KingbusError(
-            "this needs a later version of kingbus than the leader runs",
+            "enabling semi-sync needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
         )
     with closing(account.at(get_source_address(before))) as server:
@@ -143,7 +151,10 @@ def switch_on(
         with suppress(DeadlinePassedError):
             Loop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
     _record_start_time(member, channel, state)
-    report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
+    report(
+        f"semi-sync is on at {state.address}, and confirmed commits are safe: the relay stores "
+        "each commit before its client is answered"
+    )
     notes = [
         f"{each['text']}. Do this {each['action']}"
         for each in status().get("problems", ())
@@ -170,8 +181,9 @@ def _read_only_error(state: Facts) -> KingbusError:
     opening = "; ".join(statements.make_writable_statements(state))
     return KingbusError(
         f"the source {state.address} is read-only, and confirms no commits",
-        hint=f"if it is meant to be the primary, run there: {opening}. Then repeat this command. "
-        "Keep `read_only = ON` in its configuration file, which only decides how it starts",
+        hint=f"if this server is meant to accept writes, run on it: {opening}. Then repeat "
+        "this command. Keep `read_only = ON` in its configuration file, which only makes it "
+        "read-only after a restart",
     )
 
 
@@ -215,7 +227,10 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
             # The relay's status keeps showing the GRANT statements, so that a user with more
             # privileges can run them.
             return False
-        report(f"granted {name} to {account}, so that the relay can log in at a full source")
+        report(
+            f"granted {name} to {account}, so that the relay can log in even when the source has "
+            "reached max_connections"
+        )
     return bool(accounts)
 
 
@@ -250,4 +265,7 @@ def wait_until(
     try:
         Loop(member, SEMI_SYNC_WAIT_SECONDS, report, quiet=5.0).run(turn)
     except DeadlinePassedError as error:
-        raise KingbusError(f"the time is over: {error}", hint="repeating is safe") from error
+        raise KingbusError(
+            f"the time is over for waiting until the semi-sync change takes effect: {error}",
+            hint="repeating is safe",
+        ) from error

@@ -117,7 +117,7 @@ def switch_off(
             wait_until(member, lambda: _stop_acknowledging(member, channel), report)
         except _RelayNotUpdatedError as error:
             return [*notes, _relay_not_updated_note(error)]
-        report("the relay no longer acknowledges")
+        report("the relay no longer acknowledges commits as a semi-sync replica")
     return notes
 
 
@@ -185,10 +185,10 @@ def _await_status(asked: Future[SyncerStatusData]) -> SyncerStatusData:
 
 def _relay_not_updated_note(error: KingbusError) -> str:
     return (
-        f"the relay does not answer this command ({error}), so its log may still say that commits "
-        "are safe. Guards that are running now will not fail over. Keep any other guard from "
-        "starting, also together with the relay, until you have repeated this command with the "
-        "relay back"
+        f"the relay does not answer this command ({error}), so the cluster may still assume that "
+        "it has every confirmed commit. Failover guards that are running now will not fail over. "
+        "Do not let any other guard start, not even together with the relay, until you have "
+        "repeated this command while the relay is up"
     )
 
 
@@ -253,8 +253,9 @@ def _follow_up_notes(state: Facts) -> Iterator[str]:
         enabled = state.semi_sync.variable("enabled")
         if state.configures_semi_sync:
             yield (
-                f"{enabled} = OFF stays persisted, to override the server's configuration. Once "
-                f"that does not set it, run there: RESET PERSIST {enabled}"
+                f"{enabled} = OFF stays persisted, to override the server's configuration file. "
+                "After removing the setting from that file, run on the server: RESET PERSIST "
+                f"{enabled}"
             )
         else:
             yield f"if the server's configuration sets {enabled}, remove it before the next start"

@@ -30,7 +30,9 @@ _HARMLESS_LOGGED_STATEMENT: Final = "FLUSH ENGINE LOGS"
 """Every server logs this statement as a transaction, and it changes no data, also on replicas."""
 _TEST_COMMIT_PRIVILEGES: Final = (
     PrivilegeNeed(
-        purpose="test the acknowledgements while no application writes", both=("RELOAD",)
+        purpose="make a test commit that checks semi-sync acknowledgements while no "
+        "application writes",
+        both=("RELOAD",),
     ),
 )
 
@@ -46,9 +48,9 @@ def undo_after_failure(
         try:
             put_back()
         except KingbusError as error:
-            report(f"could not put the settings of {what} back: {error}")
+            report(f"could not restore the previous semi-sync settings of {what}: {error}")
         else:
-            report(f"put the settings of {what} back")
+            report(f"restored the previous semi-sync settings of {what}")
 
     undo.callback(attempt)
 
@@ -94,8 +96,8 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
         )
     raise KingbusError(
         f"the relay's acknowledgements do not arrive at {state.address}, so commits would hang",
-        hint="a proxy such as MySQL Router does not pass them on. "
-        f"So {CONNECT_DIRECTLY_ADVICE}. Then repeat this command",
+        hint="a proxy such as MySQL Router does not forward semi-sync acknowledgements. So "
+        f"{CONNECT_DIRECTLY_ADVICE}. Then repeat this command",
     )
 
 

@@ -95,15 +95,23 @@ class Unstable:
         """
         held = self.term(index)
         if held is None:
-            self._logger.info("entry at index %d missing from unstable log; ignoring", index)
+            self._logger.info(
+                "ignoring a completed disk write up to index %d, because that Raft log entry is "
+                "no longer waiting to be written",
+                index,
+            )
             return
         if index < self.offset:
-            self._logger.info("entry at index %d matched unstable snapshot; ignoring", index)
+            self._logger.info(
+                "ignoring a completed disk write up to index %d, because a snapshot has replaced "
+                "that Raft log entry",
+                index,
+            )
             return
         if held != term:
             self._logger.info(
-                "entry at (index,term)=(%d,%d) mismatched with entry at (%d,%d) in unstable log; "
-                "ignoring",
+                "ignoring a completed disk write of the Raft log entry (index,term)=(%d,%d), "
+                "because the entry (%d,%d) has replaced it",
                 index,
                 term,
                 index,
@@ -145,7 +153,11 @@ class Unstable:
             self.entries = list(entries)
             self.offset = self.in_progress = start
         else:
-            self._logger.info("truncate the unstable entries before index %d", start)
+            self._logger.info(
+                "discarding the unwritten Raft log entries from index %d on, which conflict with "
+                "the leader's log",
+                start,
+            )
             # Build a new list, so that slices that were returned earlier do not change.
             self.entries = self.entries[: start - self.offset] + entries
             self.in_progress = min(self.in_progress, start)

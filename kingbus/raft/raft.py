@@ -246,7 +246,11 @@ class Raft:
 
     def _maybe_send_snapshot(self, to: int, progress: Progress) -> bool:
         if not progress.recent_active:
-            self.logger.debug("ignore sending snapshot to %x since it is not recently active", to)
+            self.logger.debug(
+                "not sending a Raft snapshot to node %x, because that node has not answered "
+                "recently",
+                to,
+            )
             return False
         try:
             snapshot = self.log.snapshot()
@@ -763,8 +767,8 @@ class Raft:
             return False
         if self.id not in snapshot.conf_state.members:
             self.logger.warning(
-                "%x attempted to restore snapshot but it is not in the ConfState %s; "
-                "should never happen",
+                "node %x ignores a Raft snapshot whose membership %s does not include this node; "
+                "this should never happen",
                 self.id,
                 snapshot.conf_state,
             )
@@ -863,7 +867,9 @@ class Raft:
     def _forward_read_index(self, message: Message) -> None:
         if self.leader_id == NONE:
             self.logger.info(
-                "%x no leader at term %d; dropping index reading msg", self.id, self.term
+                "node %x knows no Raft leader at term %d; dropping a linearizable read request",
+                self.id,
+                self.term,
             )
             return
         self._forward_to_leader(message)
@@ -1109,7 +1115,11 @@ class Raft:
     def _progress_of_sender(self, message: Message) -> Progress | None:
         progress = self.progress.get(message.from_)
         if progress is None:
-            self.logger.debug("%x no progress available for %x", self.id, message.from_)
+            self.logger.debug(
+                "node %x ignores a Raft message from %x, which is not a member of the cluster",
+                self.id,
+                message.from_,
+            )
         return progress
 
     def _handle_heartbeat_timer(self, _message: Message) -> None:
@@ -1191,7 +1201,11 @@ class Raft:
         self._start_read(message)
 
     def _log_dropped_read(self) -> None:
-        self.logger.warning("%x too many reads are waiting; dropping index reading msg", self.id)
+        self.logger.warning(
+            "node %x has too many linearizable reads waiting for confirmation; dropping a read "
+            "request",
+            self.id,
+        )
 
     def _start_read(self, message: Message) -> None:
         read = PendingRead(message.from_ or self.id, message.context, self.log.committed)

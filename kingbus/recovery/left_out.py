@@ -104,9 +104,14 @@ def unpacked(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> Gtid
             b64decode(text[len(_COMPRESSED_GTIDS_PREFIX) :]), _ENCODED_BYTES_MAX
         )
     except (ValueError, zlib.error) as error:
-        raise MalformedGtidSetError("a packed GTID set is damaged") from error
+        raise MalformedGtidSetError(
+            "a packed GTID set is damaged: the compressed text in the request cannot be decoded"
+        ) from error
     if not stream.eof:
-        raise MalformedGtidSetError("a packed GTID set is truncated or too large")
+        raise MalformedGtidSetError(
+            "a packed GTID set is truncated or too large: the compressed text in the request "
+            "cannot be fully decoded"
+        )
     padded = np.frombuffer(steps + bytes(-len(steps) % _GTID_INTERVAL_BYTES), np.uint8)
     data = padded.reshape(-1, _GTID_INTERVAL_BYTES).cumsum(axis=0, dtype=np.uint8)
     return GtidSet.decode(data.tobytes()[: len(steps)])

@@ -159,13 +159,15 @@ def plan_recovery(
     modes = {each.mode for each in (state.source_config, state.source) if each is not None}
     if not target or "position" in modes:
         raise PlanError(
-            "a recovery needs GTIDs, but the source is relayed by position",
+            "a recovery needs GTIDs, but the source is relayed by position (binlog file and "
+            "offset)",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
     _check_same_flavor(backup, executed)
     if not backup.contains(gtids_by_position(state.source)):
         raise PlanError(
-            "the backup is from before the relay changed from positions to GTIDs",
+            "the backup is from before the relay changed from positions to GTIDs, so a recovery "
+            "by GTID cannot start from it",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
     if unknown := _find_never_logged_gtids(backup, state):
@@ -176,8 +178,8 @@ def plan_recovery(
         )
     if later := _find_gtids_after_end(backup, target, executed):
         raise PlanError(
-            "the backup was taken after that end: it already "
-            f"contains {_abbreviate_gtid_set(later)}",
+            "the recovery's end point is too early, because the backup was taken after that end: "
+            f"it already contains {_abbreviate_gtid_set(later)}",
             hint="restore an older backup",
         )
     _check_skipped_gtids(backup, target, left_out)
@@ -235,12 +237,15 @@ def _check_same_flavor(backup: GtidSet, executed: GtidSet) -> None:
 def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None:
     if outside := left_out.subtract(target):
         raise PlanError(
-            f"{_abbreviate_gtid_set(outside)} cannot be left out: it is not before that end",
-            hint="a recovery that ends before a transaction does not apply it",
+            f"{_abbreviate_gtid_set(outside)} cannot be left out: it is not before that end, the "
+            "point at which the recovery stops",
+            hint="remove it from --without: a recovery never applies transactions after its "
+            "end point",
         )
     if had := left_out.subtract(find_missing_gtids(backup, left_out)):
         raise PlanError(
-            f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it",
+            f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it, so the "
+            "restored server already has its changes",
             hint="restore an older backup",
         )
 

@@ -29,12 +29,14 @@ async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -
     fitting = [file for file in files if position <= file.end_position]
     if not files:
         raise PlanError(
-            f"the backup was taken at {place}, which is neither in the log nor in the archive",
+            f"the backup was taken at the binlog position {place}, which is neither in the log "
+            "that the relay stores nor in its archive",
             hint=_OTHER_SERVER_HINT,
         )
     if not fitting:
         raise PlanError(
-            f"the backup was taken at {place}, which is past the end of that file",
+            f"the backup was taken at the binlog position {place}, which is past the end of that "
+            "file as the relay has it",
             hint=_OTHER_SERVER_HINT,
         )
     if len(fitting) > 1:
@@ -61,9 +63,8 @@ async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: i
         return before
     if end.position > position:
         raise PlanError(
-            f"the backup was taken at {escape_and_truncate(file.name)}:{position}, "
-            "which is in the middle of a "
-            "transaction here",
+            f"the backup was taken at {escape_and_truncate(file.name)}:{position}, which is in "
+            "the middle of a transaction in the relay's copy of that binlog file",
             hint=_OTHER_SERVER_HINT,
         )
     return end.executed

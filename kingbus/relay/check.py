@@ -43,8 +43,8 @@ def check_state(database: StateStore, log: LogStore) -> Iterator[tuple[int, int]
     applied = database.applied()
     if applied > log.last_index() or applied + 1 < log.first_index():
         raise StateDiffersError(
-            f"the database was applied up to {applied}, the log has {log.first_index()} to"
-            f" {log.last_index()}"
+            f"the state database was applied up to Raft log index {applied}, but the log has only "
+            f"the entries {log.first_index()} to {log.last_index()}"
         )
     cluster = database.checkpoint(0)
     numbers = [each.number for each in cluster.channels] if cluster is not None else []
@@ -61,15 +61,18 @@ def _check_channel(
         try:
             stored = RelayState.from_record(record, database.file_rows(channel))
         except AssertionError as error:
-            raise StateDiffersError(f"the stored relay state contradicts itself: {error}") from None
+            raise StateDiffersError(
+                "the relay state that is stored in this node's database contradicts itself: "
+                f"{error}"
+            ) from None
     if stored.index > applied:
         if record is not None and record.version >= CHANNELS_VERSION:
             # This channel's state came from a snapshot that is ahead of the applied entries, so it
             # cannot be checked.
             return
         raise StateDiffersError(
-            f"the database's checkpoint is at index {stored.index}, "
-            f"beyond its applied index {applied}"
+            f"the state database's checkpoint is at Raft log index {stored.index}, beyond its "
+            f"applied index {applied}"
         )
     yield from _replay_and_compare(
         database, log, stored, _initial_state(database, log, stored), applied
@@ -109,7 +112,8 @@ def _replay_and_compare(
                 rows.note(changes)
             if again.index == stored.index and again.digest() != stored.digest():
                 raise StateDiffersError(
-                    f"the stored relay state of index {stored.index} is not the log's"
+                    f"the stored relay state of index {stored.index} is not the log's: applying "
+                    "the Raft log again gives a different state"
                 )
         rows.compare(again.visible.index)
         yield again.index, applied
@@ -170,7 +174,8 @@ class _RowComparer:
             for index in sorted(found.keys() | made.keys()):
                 if found.get(index) != made.get(index):
                     raise StateDiffersError(
-                        f"the database's row of the batch at index {index} is not the log's"
+                        f"the database's row of the batch at index {index} is not the log's: the "
+                        "stored metadata of these binlog events differs from that Raft log entry"
                     )
             for index in [index for index in self._made if index < end]:
                 del self._made[index]
@@ -183,5 +188,6 @@ class _RowComparer:
         beyond = self._database.batch_rows(self._channel, self._next, 1)
         if beyond:
             raise StateDiffersError(
-                f"the database has a row of index {beyond[0][0]}, for which the log has no batch"
+                f"the state database has a row of index {beyond[0][0]}, for which the log has no "
+                "batch of binlog events"
             )

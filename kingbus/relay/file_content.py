@@ -82,7 +82,10 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
     file.CopyFrom(found)  # Copy the row, because the file may grow during the read.
     total = count_stored_bytes(file)
     if offset > total:
-        raise PastEndError(f"{name} has {total} bytes, and byte {offset} was asked for")
+        raise PastEndError(
+            f"the binlog file {name} has {total} bytes, and byte {offset} was asked for, which is "
+            "past its end"
+        )
     stop = min(offset + size_max, total)
     data = FILE_MAGIC[offset:stop]
     if stop > max(offset, FIRST_EVENT_POSITION):

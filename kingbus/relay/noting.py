@@ -341,7 +341,11 @@ class SpanSummaryBuilder:
     def _log_read_error_once(self, error: StorageError) -> None:
         if error.explain() != self._failure:
             self._failure = error.explain()
-            _log.error("part of the log cannot be read for its notes", error=self._failure)
+            _log.error(
+                "part of the log cannot be read to build the summaries that speed up reads and "
+                "searches",
+                error=self._failure,
+            )
 
 
 def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:

@@ -200,8 +200,9 @@ class Relays:
         at = record.applied or state.index if record is not None else 0
         if at > applied or applied > log.last_index():
             raise RelayLoadError(
-                f"the checkpoint in {database.path} is of index {at}, the database was "
-                f"applied up to {applied}, and the log ends at index {log.last_index()}"
+                f"the node's stored data is inconsistent: the checkpoint in {database.path} is of "
+                f"index {at}, the database was applied up to {applied}, and the log ends at index "
+                f"{log.last_index()}"
             )
         relays = cls(database=database, log=log, runner=runner, state=state, files=files)
         relays._applied = at
@@ -253,12 +254,16 @@ class Relays:
             first = self._applied + 1
             if first < self._log.first_index():
                 raise RelayLoadError(
-                    f"the checkpoint in {self._state_store.path} is older than the log: it needs "
-                    f"entry {first}, and the log begins at index {self._log.first_index()}"
+                    f"the checkpoint in {self._state_store.path} is older than the log: restoring "
+                    f"the node's state needs Raft log entry {first}, and the log begins at index "
+                    f"{self._log.first_index()}"
                 )
             entries = self._log.read(first, applied + 1, REPLAY_READ_BYTES)
             if not entries:
-                raise RelayLoadError(f"the log lacks entry {first}")
+                raise RelayLoadError(
+                    "cannot restore the node's state after its checkpoint: the log lacks entry "
+                    f"{first}"
+                )
             for entry in entries:
                 channel, decoded = self._route_entry(entry)
                 run = PendingWrite()

@@ -92,7 +92,11 @@ class RelaySnapshots:
         first = state.files[0]
         start = self._database.start(state.channel, first.ordinal)
         if start is None:
-            _log.error("no start is kept of the first file", file=first.served_name)
+            _log.error(
+                "cannot build a snapshot: the database lacks the state at the start of the first "
+                "file",
+                file=first.served_name,
+            )
             raise SnapshotTemporarilyUnavailableError
         return state.at_start(start)
 
@@ -141,7 +145,9 @@ class RelaySnapshots:
             # Only warn about the full disk and let the purge go ahead, because the purge frees
             # space.
             _log.warning(
-                "until the next purge a lost database cannot be rebuilt", reason=str(error)
+                "cannot save the log-start file, so until the next purge a lost database cannot "
+                "be rebuilt",
+                reason=str(error),
             )
 
     def _start(self) -> Snapshot | None:
@@ -174,7 +180,8 @@ def _decode_snapshot(snapshot: Snapshot) -> tuple[Members, StateRecord, list[Rel
         record = StateRecord.FromString(encoded)
     except DecodeError:
         raise UnreadableSnapshotError(
-            f"the relay state in the snapshot of index {snapshot.index} does not decode"
+            f"the relay state in the snapshot of index {snapshot.index} does not decode as a "
+            "protobuf message"
         ) from None
     try:
         states = [RelayState.from_record(each) for each in (record, *record.others)]
@@ -186,6 +193,7 @@ def _decode_snapshot(snapshot: Snapshot) -> tuple[Members, StateRecord, list[Rel
     for state in states:
         if state.index < snapshot.index or (state.index > snapshot.index and not ahead):
             raise UnreadableSnapshotError(
-                f"the snapshot of index {snapshot.index} has the relay state of index {state.index}"
+                f"the snapshot of index {snapshot.index} has the relay state of index "
+                f"{state.index}, but the two indexes must match"
             )
     return members, record, states

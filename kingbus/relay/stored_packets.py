@@ -40,8 +40,8 @@ class StoredPackets:
                     raise CorruptRecordError(
                         entry.path,
                         entry.offset,
-                        f"entry {entry.index} of {length} bytes cannot hold {self.length} bytes "
-                        "of packets",
+                        f"Raft log entry {entry.index} of {length} bytes cannot hold "
+                        f"{self.length} bytes of packets, which the index lists for it",
                     )
                 yield fd, start + before
         except FileNotFoundError:

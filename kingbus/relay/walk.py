@@ -229,7 +229,10 @@ class FilteredWalk:
             return None
         end = self._end[1] if file.ordinal == self._end[0] else None
         if 0 < self._position < file.cut_position:
-            raise PurgedWhileReadingError(f"{file.served_name} is purged up to {file.cut_position}")
+            raise PurgedWhileReadingError(
+                f"binlog file {file.served_name} is purged up to {file.cut_position}, past the "
+                "requested position"
+            )
         if self._position:
             return await FileWalk.at(self._log, file, self._position, end=end)
         return FileWalk(self._log, file, first=self._first, end=end)

@@ -65,5 +65,5 @@ def numbered(channels: Iterable[Channel], number: int) -> Channel:
     """Find the channel with this number. Raises ChannelRemovedError if there is none."""
     found = next((each for each in channels if each.number == number), None)
     if found is None:
-        raise ChannelRemovedError("the channel was removed")
+        raise ChannelRemovedError("the channel was removed from the cluster")
     return found

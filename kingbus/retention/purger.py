@@ -299,7 +299,11 @@ class Purger:
             ):
                 command = Command(pack_names=PackNames(channel=channel.number))
                 await propose_and_apply(self._node, command)
-                _log.info("the names of files are now stored as runs", channel=channel.name)
+                _log.info(
+                    "switched to storing the names of past binlog files as numeric ranges, to "
+                    "save space",
+                    channel=channel.name,
+                )
 
     def _record_member_disk_limit(self, member_id: int, answer: Mapping[str, Any]) -> None:
         self._first_needed[member_id] = int(answer["first_needed"])
@@ -421,7 +425,7 @@ class Purger:
             return
         metrics.BINLOG_PURGES.labels("reserve").inc()
         _log.warning(
-            "the beginning of a channel's open file was dropped",
+            "to free disk space, the beginning of a channel's current binlog file was dropped",
             channel=channel.name,
             file=row.served_name,
             position=row.cut_position,
@@ -452,7 +456,11 @@ class Purger:
         source = channel.state.source
         assert source is not None, "what is open belongs to a session"
         await propose_and_apply(self._node, Command(receiver_session=source))
-        _log.warning("an incomplete transaction was dropped", channel=channel.name)
+        _log.warning(
+            "a partly received transaction was dropped to allow a purge; the source will be "
+            "asked for it again",
+            channel=channel.name,
+        )
 
     async def _mark_cut_position(self, channel: Channel) -> None:
         """Save the current position of a long-open binlog file at intervals, so that the file's
@@ -478,7 +486,7 @@ class Purger:
             return
         if made.cut_off:
             _log.warning(
-                "replicas are cut off",
+                "replicas are cut off: this purge removes binlog files that they still need",
                 replicas=",".join(made.cut_off),
                 reason=made.reason,
                 first_file=made.first.served_name,

@@ -179,7 +179,12 @@ class ReplicaTracker:
             self._answered(member_id, answer)
             self._merge_needs(answer["replicas"])
         except (KingbusError, ValueError, KeyError, TypeError) as error:
-            _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
+            _log.debug(
+                "a member did not report what it needs: its oldest log index and its replicas' "
+                "binlog files",
+                member=f"{member_id:x}",
+                why=error,
+            )
 
     def table(self) -> list[ReplicaRetentionNeed]:
         """Return the known replicas and the binlog files that they need, to be saved to disk across
@@ -251,7 +256,9 @@ class ReplicaTracker:
         known = (each for each in self._needs.all() if each.channel == channel)
         need = next((each for each in known if each.replica == replica), None)
         if need is None or replica == ARCHIVE_READER_NAME:
-            raise UnknownReplicaError(f"no replica {replica} has been seen")
+            raise UnknownReplicaError(
+                f"no replica {replica} has been seen by any node of the cluster"
+            )
         if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.refusal:
             raise ReplicaStillAttachedError(
                 f"replica {replica} is attached, or was a moment ago",

@@ -67,7 +67,8 @@ def check_table_map_matches(table: MappedTable, defined: Sequence[Definition]) -
         raise AlteredError(f"the table {name} does not exist, or this user may not see it")
     if len(table.columns) not in {len(visible), len(defined)}:
         raise AlteredError(
-            f"{name} was altered: it had {len(table.columns)} columns and now has {len(visible)}"
+            f"{name} was altered: it had {len(table.columns)} columns and now has {len(visible)}, "
+            "so its logged rows do not fit"
         )
     for column, now in zip(table.columns, visible, strict=False):
         # SQL shows and compares YEAR(2) without the century that it stores.
@@ -85,15 +86,17 @@ def describe_column_difference(column: Column, now: Definition) -> str:
     if column.is_named and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
     if column.type not in LOGGED_AS[now.type]:
-        return f"had another type than {now.type}"
+        return f"had another type than {now.type} when the rows were logged"
     if column.collation is not None and column.collation not in now.collations:
-        return f"had another character set than {now.charset}"
+        return f"had another character set than {now.charset} when the rows were logged"
     if not _has_same_size(column, now):
-        return f"had another size than {now.declared}"
+        return f"had another size than {now.declared} when the rows were logged"
     if now.type != "year" and column.is_unsigned not in {None, now.is_unsigned}:
         return "was unsigned" if column.is_unsigned else "was signed"
     if column.is_nullable != now.is_nullable:
-        return "allowed NULL" if column.is_nullable else "did not allow NULL"
+        return (
+            "allowed NULL" if column.is_nullable else "did not allow NULL when the rows were logged"
+        )
     return "" if has_same_members(column, now) else "had other members"
 
 

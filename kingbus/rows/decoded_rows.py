@@ -57,11 +57,20 @@ class RowDecoder:
                 size += len(event)
                 has_rows = event[4] in ROW_EVENT_TYPES
                 if size > _UNPACKED_BYTES_MAX or (has_rows and len(shown) >= ROWS_MAX):
-                    return [*shown, {"error": "the rest of the transaction is not shown"}]
+                    return [
+                        *shown,
+                        {
+                            "error": "the compressed transaction exceeds "
+                            "the display limit, so the rest "
+                            "of the transaction is not shown"
+                        },
+                    ]
                 if is_whole(event):
                     shown += self._decode_uncompressed_event(memoryview(event)) or ()
                 elif has_rows:
-                    shown.append({"error": "an event of the transaction is too large to be shown"})
+                    shown.append(
+                        {"error": "a row event of the transaction is too large to be shown"}
+                    )
         except MalformedEventError as error:
             return [*shown, {"error": f"the compressed transaction cannot be read: {error}"}]
         if not reader.is_complete:

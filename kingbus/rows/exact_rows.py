@@ -266,6 +266,8 @@ def _read_partial_json_bitmap(data: bytes, at: int, documents: int) -> tuple[int
     """
     options = int.from_bytes(data[at : at + 1])
     if options & ~PARTIAL_JSON:
-        raise MalformedEventError(f"a row has the unknown options {options}")
+        raise MalformedEventError(
+            f"a row in a partial JSON update event has the unknown options {options}"
+        )
     end = at + 1 + ((documents + 7) // 8 if options else 0)
     return int.from_bytes(data[at + 1 : end], "little"), end

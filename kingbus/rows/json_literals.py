@@ -56,7 +56,7 @@ def double_literal(value: float) -> str:
     InexactError.
     """
     if not math.isfinite(value):
-        raise InexactError(f"the number {value}, which SQL cannot write")
+        raise InexactError(f"the non-finite number {value}, which SQL cannot write as a literal")
     text = repr(value)
     return text if "e" in text else text + "e0"
 
@@ -71,7 +71,8 @@ def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
             document = _apply_partial_json_update(document, change)
         except (LookupError, ValueError) as error:
             raise InexactError(
-                f"a partial JSON update at {change['path']} that does not fit the former value"
+                f"a partial JSON update at {change['path']} that does not fit the document's "
+                "former value"
             ) from error
     built = _typed_expression(document, defined)
     return f"CAST({built} AS JSON)" if built else _cast_from_text(document)
@@ -137,7 +138,9 @@ def _opaque_value_sql(value: Opaque, defined: Definition) -> str:
             f"(SELECT CAST(v AS JSON) FROM JSON_TABLE(JSON_ARRAY({given}), '$[0]'"  # noqa: S608
             f" COLUMNS (v {declared} PATH '$' ERROR ON ERROR)) AS j)"
         )
-    raise InexactError(f"JSON with a value that this server's SQL cannot write: {text[:40]}")
+    raise InexactError(
+        f"JSON with a value that this server's SQL cannot write with its exact type: {text[:40]}"
+    )
 
 
 def _apply_partial_json_update(document: Any, change: dict[str, Any]) -> Any:

@@ -108,7 +108,7 @@ def _length_prefixed_bytes(data: memoryview) -> memoryview:
         if not data[at - 1] & 0x80:
             break
     if at + size > len(data):
-        raise ValueError("it is longer than the data")
+        raise ValueError("a string's length exceeds the remaining bytes of the JSON document")
     return data[at : at + size]
 
 
@@ -122,7 +122,7 @@ def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_type
 
     def number(at: int, size: int = width) -> int:
         if at + size > len(data):
-            raise ValueError("it is longer than the data")
+            raise ValueError("an object or array extends past the end of the JSON document")
         return int.from_bytes(data[at : at + size], "little")
 
     count, at = number(0), 2 * width

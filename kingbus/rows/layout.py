@@ -81,7 +81,7 @@ def parse_row_event_header(event: BytesLike) -> tuple[int, range]:
         at += extra
     width, at = packed(event, at)
     if not width:
-        raise MalformedEventError("a row event without columns")
+        raise MalformedEventError("a row event declares that its table has no columns")
     size = (width + 7) // 8
     return width, range(at, at + size * (2 if ROW_EVENTS[type_] == UPDATE else 1), size)
 

@@ -149,7 +149,7 @@ def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
             return double_literal(layout.unpack(raw)[0])
         if defined.type == "float":
             return FLOAT_MINUS_ZERO
-        raise InexactError("the number -0, which MariaDB would store as 0")
+        raise InexactError("the number -0, which MariaDB would store as 0 if it were written back")
 
     if defined.scale is None:
         return unrounded
@@ -163,7 +163,9 @@ def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
         literal, whole = double_literal(value), math.floor(value)
         rounded = whole + round((value - whole) * unit) / unit
         if layout.pack(max(-largest, min(rounded, largest))) != raw:
-            raise InexactError(f"the number {value!r}, which the server would round")
+            raise InexactError(
+                f"the number {value!r}, which the server would round if it were written back"
+            )
         return literal + NON_STRICT_VALUE_MARK if abs(rounded) > largest else literal
 
     return write
@@ -180,12 +182,15 @@ def _decompress_column_value(raw: bytes) -> bytes:
     begin = 1 + (raw[0] & 7)
     size = _int_from_bytes(raw[1:begin])
     if raw[0] >> 4 != _ZLIB_COMPRESSION_METHOD or size > VALUE_BYTES_MAX:
-        raise InexactError("a compressed value that is too large or not made by zlib")
+        raise InexactError("a compressed value that is too large or was not compressed with zlib")
     try:
         window = -zlib.MAX_WBITS if raw[0] & 8 else zlib.MAX_WBITS
         plain = zlib.decompressobj(window).decompress(raw[begin:], size + 1)
     except zlib.error as error:
-        raise InexactError(f"a value that cannot be decompressed ({error})") from error
+        raise InexactError(f"a compressed value that cannot be decompressed ({error})") from error
     if len(plain) != size:
-        raise InexactError(f"a compressed value that does not have {size} bytes as announced")
+        raise InexactError(
+            f"a compressed value that does not decompress to the {size} bytes that its header "
+            "states"
+        )
     return plain

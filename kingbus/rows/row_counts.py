@@ -95,7 +95,9 @@ class TableRows:
                 return self._count_rows_with_numpy(bodies)
             return sum(map(self._count, bodies))
         except IndexError:
-            raise MalformedEventError("a row event that does not fit its table") from None
+            raise MalformedEventError(
+                "a row event does not fit the columns in its table's TABLE_MAP event"
+            ) from None
 
     def images(self, event: bytes) -> Images:
         """Hash the rows of an event without its checksum. Raises MalformedEventError."""
@@ -103,7 +105,9 @@ class TableRows:
             body = self._parse_row_event_body(event)
             first, *second = self._hash_row_images(body)
         except IndexError:
-            raise MalformedEventError("a row event that does not fit its table") from None
+            raise MalformedEventError(
+                "a row event does not fit the columns in its table's TABLE_MAP event"
+            ) from None
         found_by, written = (int.from_bytes(body.images[at], "little") for at in (0, -1))
         afterwards: list[int] | None = None
         # An insert or delete has only one row image, and a minimal update may leave all columns of
@@ -155,7 +159,9 @@ class TableRows:
     def _parse_row_event_body(self, event: bytes) -> "_RowEventBody":
         type_, (width, bitmaps) = event[4], parse_row_event_header(event)
         if width != len(self._columns):
-            raise MalformedEventError(f"{width} columns, and the table has {len(self._columns)}")
+            raise MalformedEventError(
+                f"a row event has {width} columns, and the table has {len(self._columns)}"
+            )
         images, at = [], bitmaps.stop
         for start in bitmaps:
             image = bytearray(event[start : start + bitmaps.step])

@@ -38,11 +38,11 @@ def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> Row
     """
     type_, (width, bitmaps) = event[4], parse_row_event_header(event)
     if width != columns:
-        raise MalformedEventError(f"{width} columns, but its table has {columns}")
+        raise MalformedEventError(f"a row event has {width} columns, but its table has {columns}")
     present = _parse_column_bitmaps(bytes(event[bitmaps.start : bitmaps.stop]), width, len(bitmaps))
     data = bytes(event[bitmaps.stop :])
     if type_ in COMPRESSED:
         data = decompress_mariadb_data(data, 0, bytes_max=bytes_max, strict=True)
     if data and not any(map(any, present)):
-        raise MalformedEventError("its rows have bytes and no columns")
+        raise MalformedEventError("a row event is malformed: its rows have bytes and no columns")
     return RowsEvent(ROW_EVENTS[type_], type_ == PARTIAL_UPDATE_EVENT_TYPE, present, data)

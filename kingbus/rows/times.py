@@ -24,7 +24,9 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
     """
     whole = precision - scale
     if whole < 0 or not precision:
-        raise MalformedEventError(f"a decimal of {precision} digits, {scale} of them a fraction")
+        raise MalformedEventError(
+            f"invalid DECIMAL column metadata: precision {precision} with scale {scale}"
+        )
     groups, bits, weight = [], 0, 1
     for digits in filter(None, [scale % 9, *[9] * (scale // 9 + whole // 9), whole % 9]):
         width = 8 * DECIMAL_BYTES_BY_DIGITS[digits]

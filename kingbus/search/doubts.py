@@ -37,7 +37,7 @@ class _Transaction:
         if times.latest[at] != time:
             parts.append(f"at the latest {_format_time(int(times.latest[at]))}")
         if times.is_replicated[at]:
-            parts.append(f"at the first server {_format_time(first)}")
+            parts.append(f"committed on the original server at {_format_time(first)}")
         elif first != logged:
             parts.append(f"begun {_format_time(first)}")
         if logged != time:
@@ -128,7 +128,7 @@ class EndUncertainty:
         last, ahead = self._last, self._ahead
         if ahead is not None:
             return (
-                f"another clock puts {ahead} after that time: "
+                f"another clock puts transaction {ahead} after the requested time: "
                 f"{ahead.option('--before')} leaves it out"
             )
         if last is None or not last.times.may_be_later[last.place]:
@@ -136,8 +136,9 @@ class EndUncertainty:
         if self._is_skipped or 0 < last.times.received[last.place] <= self.limit:
             return ""
         return (
-            "the log only tells when the last statement before the end began, and it may have "
-            f"been committed after that time: {last.option('--before')} leaves it out"
+            "the binlog only tells when the last statement before the end began, and its "
+            "transaction may have been committed after the requested time: "
+            f"{last.option('--before')} leaves it out"
         )
 
     def _why_end_may_be_early(self) -> str:
@@ -146,11 +147,14 @@ class EndUncertainty:
             which = "the latter" if early.gtid == (self._next or early).gtid else early
             also = "and all before it" if self._behind else "but also later ones that precede it"
             return (
-                f"{which} may have been committed by that time, here or at another server: "
-                f"{early.option('--after')} includes it, {also}"
+                f"{which} may have been committed by the requested time, on the source or on an "
+                f"upstream server: {early.option('--after')} includes it, {also}"
             )
         if self._next is None and last is not None and last.times.is_replicated[last.place]:
-            return "the source is a replica, and may lack what the first server had by then"
+            return (
+                "the source is a replica, and may lack transactions that its upstream server had "
+                "committed by the requested time"
+            )
         return ""
 
 

@@ -103,11 +103,12 @@ def _check_sequence_is_highest(end: LogEnd) -> None:
     """
     if end.fallen:
         raise LogEndNotFoundError(
-            f"the log has numbers up to {Position.of(end.executed)} before {end.fallen}, so a "
-            "server cannot be brought to exactly that end",
+            f"the log has sequence numbers up to {Position.of(end.executed)} before {end.fallen}, "
+            "so a MariaDB server cannot be recovered to exactly that GTID",
             hint=(
-                "Choose an end that has the highest number of its domain so far, or apply the "
-                "files up to the position: kingbus binlog export"
+                "Choose a recovery end whose GTID has the highest sequence number of its domain "
+                "so far, or export the binlog files and apply them up to the position: kingbus "
+                "binlog export"
             ),
         )
 
@@ -189,33 +190,47 @@ class _EndSearch:
                     row, place
                 ) or await self._last_end_before_file(at)
                 if end is None:
-                    raise NothingBeforeError(f"there is nothing before {name} in log and archive")
+                    raise NothingBeforeError(
+                        f"there is nothing before transaction {name} in the relay's log or its "
+                        "archive"
+                    )
                 return end
         end = await scan.end_of_last_transaction() if is_found else None
         if end is None:
-            raise LogEndNotFoundError(f"{name} counts as executed, but was never received")
+            raise LogEndNotFoundError(
+                f"transaction {name} is in the relay's executed GTID set, but its events were "
+                "never received"
+            )
         return end
 
     def _find_file_with_gtid(self, gtids: GtidSet, name: str) -> int:
         """Return the number of the file that contains this transaction. Raises EndError."""
         state = self._log.state
         if purged_before_first_file(state).contains(gtids):
-            raise LogEndNotFoundError(f"{name} is older than everything in log and archive")
+            raise LogEndNotFoundError(
+                f"transaction {name} is older than everything in the relay's log and its archive"
+            )
         if state.purged.contains(gtids):
-            raise LogEndNotFoundError(f"{name} is in an accepted gap: it was never received")
+            raise LogEndNotFoundError(
+                f"{name} is in an accepted gap: it was never received, and an operator has "
+                "accepted its loss"
+            )
         if not state.executed.contains(gtids):
             raise LogEndNotFoundError(f"{name} is not in the log")
         file = state.find_start_file_for_gtids(state.executed.subtract(gtids))
         ordinals = [each.ordinal for each in self._files]
         if file is None or file.ordinal not in ordinals:
-            raise LogEndNotFoundError(f"{name} is older than everything in log and archive")
+            raise LogEndNotFoundError(
+                f"transaction {name} is older than everything in the relay's log and its archive"
+            )
         return ordinals.index(file.ordinal)
 
     async def at(self, until: float, received_until: float) -> FoundEnd:
         now = time.time()
         if until > now:
             raise LogEndNotFoundError(
-                f"the end is in the future: it is only {_format_time(now)} now"
+                "the end is in the future: the requested recovery time is later than the current "
+                f"time, {_format_time(now)}"
             )
         doubts = EndUncertainty(round(until * MICROSECONDS_PER_SECOND))
         later = await self._moments.find_first_committed_after(doubts.limit, doubts)
@@ -257,4 +272,6 @@ def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -
         if (run.uuid, run.tag) == (uuid, tag) and run.first <= number <= run.last:
             return place + number - run.first
         place += run.last - run.first + 1
-    raise AssertionError("the batch's row names this transaction")
+    raise AssertionError(
+        "the transaction's GTID is listed in the index, but is missing from its batch of events"
+    )

@@ -64,9 +64,11 @@ def explain_unlogged_changes(criteria: SearchCriteria) -> str:
             "a trigger, a function or a view"
         )
     if criteria.kind and criteria.kind != DDL:
-        reasons.append("TRUNCATE and DROP are of the kind ddl")
+        reasons.append("TRUNCATE and DROP are of the kind ddl, so search for them with --kind ddl")
     if any(table.schema.startswith("!") for table in criteria.tables):
-        reasons.append("! excludes only next to another pattern, as in '*.*,!DB.TABLE'")
+        reasons.append(
+            "in a table list, ! excludes only next to another pattern, as in '*.*,!DB.TABLE'"
+        )
     if criteria.has_table_condition or criteria.kind or criteria.text:
         reasons.append("nothing is logged with sql_log_bin=0")
     return "; ".join(reasons)
@@ -104,7 +106,7 @@ def explain_receiver_lag(receiver: Mapping[str, Any], *, until: float | None, no
     else:
         return ""
     since = f" until {receiver['last_received']}" if last else ""
-    return f"the relay may be behind: {why}, so only what was received{since} was searched"
+    return f"the relay may be behind: {why}, so only the transactions received{since} were searched"
 
 
 def _parse_unix_time(text: str | None) -> float:

@@ -110,11 +110,14 @@ class SearchRequest:
         )
         if self.moment is not None and self.criteria != SearchCriteria():
             raise SearchOptionError(
-                "time cannot be combined with other conditions; for a range use from and to"
+                "time cannot be combined with other conditions; to search a time range, use the "
+                "options `from` and `to`"
             )
         since, until = self.criteria.since, self.criteria.until
         if since is not None and until is not None and since > until:
-            raise SearchOptionError("from is later than to")
+            raise SearchOptionError(
+                "from is later than to: the time range must begin before it ends"
+            )
 
 
 def transactions(text: str) -> GtidSet:
@@ -311,7 +314,7 @@ class _ResultReporter:
         ):
             if names:
                 named = escape_and_truncate(", ".join(names), _WARNING_LIST_CHARS_MAX)
-                yield code, f"XA transactions that were {what}: {named}"
+                yield code, f"the search found XA transactions that were {what}: {named}"
         if self.is_empty:
             yield SearchWarningCode.NOT_LOGGED, explain_unlogged_changes(self._criteria)
 
@@ -338,13 +341,17 @@ async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> Sear
         return f"{_format_gtids(missing)} {why}" if missing else ""
 
     def compare() -> SearchWarnings:
-        too_old = said(gtids.intersect(older), "is older than log and archive")
+        too_old = said(
+            gtids.intersect(older), "is older than log and archive, so it cannot be searched"
+        )
         return {
             SearchWarningCode.BEFORE_LOG: "; ".join(filter(None, [early, too_old])),
             SearchWarningCode.GAP: said(
                 gtids.intersect(state.purged).subtract(older), _IN_GAP_MESSAGE
             ),
-            SearchWarningCode.NOT_IN_LOG: said(gtids.subtract(state.executed), "is not in the log"),
+            SearchWarningCode.NOT_IN_LOG: said(
+                gtids.subtract(state.executed), "is not in the log that the relay has received"
+            ),
         }
 
     return await log.in_thread(compare)

@@ -101,14 +101,16 @@ class _TimeParser:
             found.astimezone(UTC)
         # The conversion fails if the time would lie in the year 0 or 10000 in another time zone.
         except (ValueError, OverflowError):
-            raise self._build_time_error("has a date that does not exist") from None
+            raise self._build_time_error(
+                "has a date that does not exist or is outside the supported years"
+            ) from None
         return found
 
     def _time_seconds_ago(self, seconds: int) -> datetime:
         try:
             return (self._now.astimezone(UTC) - timedelta(seconds=seconds)).astimezone(self._zone)
         except OverflowError:
-            raise self._build_time_error("is too long ago") from None
+            raise self._build_time_error("is too long ago to be represented as a date") from None
 
     def _take(self, word: str) -> None:
         """Interpret one word outside the time of day as a part of the date or as a time zone."""
@@ -166,7 +168,7 @@ class _TimeParser:
                 raise self._build_time_error("is not a time")
             return self._now.date()
         if not (self._month and self._day):
-            raise self._build_time_error("has no complete date")
+            raise self._build_time_error("has no complete date: both a month and a day are needed")
         try:
             if self._year:
                 return date(self._year, self._month, self._day)
@@ -174,11 +176,13 @@ class _TimeParser:
             day = date(self._now.year, self._month, self._day)
             return day if day <= self._now.date() else day.replace(year=day.year - 1)
         except ValueError:
-            raise self._build_time_error("has a date that does not exist") from None
+            raise self._build_time_error("has a date that does not exist in the calendar") from None
 
     def _combine_with_zone(self, day: date, clock: tuple[int, int, int, int] | None) -> datetime:
         if clock is None:
-            raise self._build_time_error("has a time of day that does not exist")
+            raise self._build_time_error(
+                "has a time of day that does not exist: the hour, minute or second is out of range"
+            )
         local = datetime(day.year, day.month, day.day, *clock)  # noqa: DTZ001 - found below
         zone = " ".join(self._zone_words)
         if not zone:
@@ -211,9 +215,11 @@ class _TimeParser:
         if offsets[0] == offsets[1]:
             return first
         if offsets[0] < offsets[1]:
-            raise self._build_time_error("was left out when clocks were set forward")
+            raise self._build_time_error(
+                "does not exist in this time zone: it was left out when clocks were set forward"
+            )
         raise self._build_time_error(
-            f"came twice, because clocks were set back ({zone})",
+            f"is ambiguous: that local time came twice, because clocks were set back ({zone})",
             f"Write {first.isoformat()} for the first time or {second.isoformat()} for the second.",
         )
 

@@ -333,7 +333,7 @@ def _has_private_key(text: bytes) -> bool:
 def _describe_content(text: bytes) -> str:
     """Describe what a PEM file contains, for an error message."""
     labels = [label.decode().lower() for label in _PEM_BEGIN_PATTERN.findall(text)]
-    return f"a {labels[0]}" if labels else "nothing in PEM form"
+    return f"a {labels[0]}" if labels else "nothing in PEM form (no BEGIN line)"
 
 
 def _check_pem_complete(path: Path, text: bytes, part: str) -> None:

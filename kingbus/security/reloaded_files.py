@@ -96,7 +96,10 @@ class ReloadedFiles(Generic[T]):
                     raise CertificateError("", problem)
             except CertificateError as error:
                 if stamps == self._failed:
-                    self._report_problem(f"{error}; the previous one is still used")
+                    self._report_problem(
+                        f"{error}; the new certificate file is ignored, and the previous one is "
+                        "still used"
+                    )
                 self._failed = stamps
                 return False
             self.value, self._taken, self.problem = value, stamps, ""

@@ -93,7 +93,7 @@ class Secret:
         return hash((Secret, self._text))
 
     def __reduce__(self) -> str:
-        raise TypeError("a secret is not pickled")
+        raise TypeError("a secret cannot be pickled, because that would expose its value")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -212,7 +212,9 @@ class ClusterSecret:
 
         plain = text.encode()
         if len(plain) > SECRET_TEXT_BYTES_MAX:
-            raise SecretError(f"a secret text has at most {SECRET_TEXT_BYTES_MAX} bytes")
+            raise SecretError(
+                f"a secret, such as a password, may be at most {SECRET_TEXT_BYTES_MAX} bytes long"
+            )
         nonce = random_source.token_bytes(NONCE_BYTES)
         ciphertext = AESGCM(self.key).encrypt(nonce, plain, purpose.encode())
         return command_pb2.Sealed(key_id=self.key_id, nonce=nonce, ciphertext=ciphertext)
@@ -227,13 +229,14 @@ class ClusterSecret:
             return other.open(sealed, purpose)
         if sealed.key_id != self.key_id:
             raise WrongKeyError(
-                f"sealed with cluster key {sealed.key_id or '(none)'}, this node has {self.key_id}"
+                f"cannot decrypt a secret sealed with cluster key {sealed.key_id or '(none)'}, "
+                f"this node has {self.key_id}"
             )
         try:
             plain = AESGCM(self.key).decrypt(sealed.nonce, sealed.ciphertext, purpose.encode())
         except (InvalidTag, ValueError):
             raise WrongKeyError(
-                f"the sealed {purpose} does not open with cluster key {self.key_id}"
+                f"the encrypted {purpose} cannot be decrypted with cluster key {self.key_id}"
             ) from None
         return plain.decode()
 
@@ -285,7 +288,10 @@ class ClusterSecret:
         was published with the key's id.
         """
         if self.open(announced.check, _KEY_CHECK_PURPOSE) != _KEY_CHECK_PLAINTEXT:
-            raise WrongKeyError(f"cluster key {self.key_id} opens the announcement to another text")
+            raise WrongKeyError(
+                f"cluster key {self.key_id} is wrong: it does not decrypt the announcement in the "
+                "Raft log to the expected text"
+            )
 
 
 def has_private_permissions(*, mode: int, owner: int, reader: int) -> bool:

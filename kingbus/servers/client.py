@@ -367,5 +367,5 @@ def _translate_errors(address: str) -> Iterator[None]:
     # the MySQL protocol.
     except Exception as error:
         raise ServerLostError(
-            f"{address} does not answer as a MySQL server does ({error})"
+            f"the service at {address} does not answer as a MySQL server does ({error})"
         ) from error

@@ -478,7 +478,10 @@ class SourceConnection:
         assert self._socket is not None, "the dump was started"
         assert not isinstance(self._socket, CompressedSocket), "see unfit_config"
         if self._is_sending:
-            raise SourceUnreachableError(f"{self.address}: an earlier packet is incomplete")
+            raise SourceUnreachableError(
+                f"{self.address}: cannot send to the source, because an earlier packet is "
+                "incomplete after an interrupted send"
+            )
         self._is_sending = True
         rest, deadline = memoryview(data), trio.current_time() + DUMP_SILENCE_SECONDS_MAX
         while rest:

@@ -118,7 +118,9 @@ def reason_to_leave_member(
         if group.is_outside:
             return OUTSIDE_GROUP_REASON
         if group.is_left:
-            return "it has left its replication group"
+            return (
+                "it has left its replication group and no longer receives the group's transactions"
+            )
     return group.problem
 
 

@@ -111,21 +111,21 @@ SEE_REPLICATION: Final[PrivilegeNeeds] = (
 )
 BINLOG_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="see the filters of the binary log",
+        purpose="read the binlog_do_db and binlog_ignore_db filters of the binary log",
         mysql=("REPLICATION CLIENT",),
         mariadb=("BINLOG MONITOR",),
     ),
 )
 GROUP_MEMBERS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="see whether a server that is set up for Group Replication is a member",
+        purpose="check whether a server configured for Group Replication is a member of a group",
         mysql=("SELECT",),
         on=Table("performance_schema", "replication_group_members"),
     ),
 )
 WORKER_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="see why a parallel worker has stopped",
+        purpose="read the error that stopped a parallel replication worker",
         mysql=("SELECT",),
         on=Table("performance_schema", "replication_applier_status_by_worker"),
     ),
@@ -135,7 +135,7 @@ checked, because without it the replica status still has the error's number.
 """
 REPLICATION_ADMIN_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="set up and remove replication",
+        purpose="set up and remove replication channels",
         mysql=("REPLICATION_SLAVE_ADMIN",),
         mariadb=("REPLICATION SLAVE ADMIN",),
         both=("RELOAD",),
@@ -238,8 +238,9 @@ class Grants:
         )
         purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need, _, _ in lacked))
         raise error(
-            f"the user lacks privileges at {address} {purposes}",
-            hint=f"name another user, or run there as an administrator: {'; '.join(statements)}",
+            f"the MySQL user lacks privileges at {address} that are needed {purposes}",
+            hint="use another MySQL user, or run on that server as an administrator: "
+            f"{'; '.join(statements)}",
         )
 
     def granting(

@@ -318,9 +318,12 @@ class SourceQueries(ServerQueries):
     def _galera_problem(self) -> str:
         status = self.named("STATUS LIKE 'wsrep%'")
         if status.get("wsrep_cluster_status") != "Primary":
-            return "it is not in the primary component of its Galera cluster"
+            return "the server is not in the primary component of its Galera cluster"
         if status.get("wsrep_ready") != "ON":
-            return f"it is {status.get('wsrep_local_state_comment')} in its Galera cluster"
+            return (
+                f"the server is {status.get('wsrep_local_state_comment')} in its Galera cluster, "
+                "and is not ready for queries"
+            )
         return ""
 
     def _variables(self, names: Sequence[str]) -> dict[str, str]:
@@ -594,7 +597,7 @@ class SourceQueries(ServerQueries):
                 raise
             rows = self.rows("SHOW MASTER STATUS")
         if not rows:
-            raise SourceRefusedError(f"{self._address}: it has no binary log")
+            raise SourceRefusedError(f"{self._address}: the source has no binary log")
         return str(rows[0][0]), int(rows[0][1])
 
     def reaches_position(self, file: str, position: int) -> bool:

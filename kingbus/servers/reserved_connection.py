@@ -19,7 +19,7 @@ THREAD_POOL_BYPASS_OPTIONS: Final = {"extra_port": "3307", "extra_max_connection
 
 _LOCKED_ACCOUNT_PASSWORD: Final = "Unused-While-Locked-1"
 _CONNECTION_ADMIN: Final = PrivilegeNeed(
-    purpose="use the reserved connection",
+    purpose="log in when the server has reached max_connections",
     mysql=("CONNECTION_ADMIN",),
     mariadb=("CONNECTION ADMIN",),
 )
@@ -91,11 +91,11 @@ def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
     return Problem(
         code=LOCKOUT_RISK_CODE,
         subject=address,
-        text="after a restart of the source or a network fault, waiting commits can take every "
-        "connection and lock the relay out: its account lacks "
+        text="after a restart of the source or a network fault, commits waiting for "
+        "semi-sync can take every connection and lock the relay out: its account lacks "
         f"{reserved_connection_privilege(dialect)}",
         action=f"at the source: {statements}",
-        advice=f"at the source, as an administrator: `{statements}`. {caution}",
+        advice=f"run at the source, as an administrator: `{statements}`. {caution}",
     )
 
 
@@ -115,8 +115,9 @@ def thread_pool_lockout_problem(address: str) -> Problem:
     return Problem(
         code=LOCKOUT_RISK_CODE,
         subject=address,
-        text="after a restart of the source or a network fault, waiting commits can block its "
-        "thread pool and keep the relay out: there is no extra_port that the relay can use",
+        text="after a restart of the source or a network fault, commits waiting for "
+        "semi-sync can block the source's thread pool and keep the relay out: there is no "
+        "extra_port that the relay can use",
         action=action.replace("`", ""),
         advice=action,
     )

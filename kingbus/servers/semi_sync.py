@@ -199,8 +199,9 @@ def unsafe_commits_problem(
     if not semi_sync.is_waiting:
         return problem(
             "semi-sync-timed-out",
-            "the source has fallen back to asynchronous replication, until the relay has caught up",
-            f"so that it does not happen again: `{ENABLE_SEMI_SYNC_COMMAND}`",
+            "the source has fallen back to asynchronous replication after a semi-sync timeout, "
+            "until the relay has caught up",
+            f"to keep semi-sync from timing out again, run: `{ENABLE_SEMI_SYNC_COMMAND}`",
         )
     if others >= semi_sync.needed:
         more = ""
@@ -216,8 +217,8 @@ def unsafe_commits_problem(
         )
         return problem(
             "semi-sync-shared",
-            f"the source needs {semi_sync.needed} acknowledgement(s), and gets them from "
-            f"{others} other replica(s) without the relay",
+            f"the source needs {semi_sync.needed} semi-sync acknowledgement(s), and gets them "
+            f"from {others} other replica(s) without the relay",
             f"on these replicas: `{statements}`{_config_file_advice(semi_sync)}{more}",
             f"on the source's other replicas: {statements}",
         )
@@ -246,7 +247,8 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
         yield UnsafeSetting(
             setting="wait_point",
             shown=point,
-            effect="clients see transactions that are lost if the source dies before it sends them",
+            effect="clients can see transactions that are lost if the source dies before "
+            "sending them to the relay",
             remedy="AFTER_SYNC",
         )
     if "timeout" in settings and semi_sync.timeout_seconds < SAFE_TIMEOUT_SECONDS_MIN:
@@ -254,8 +256,8 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
         yield UnsafeSetting(
             setting="timeout",
             shown=f"timeout {seconds}",
-            effect=f"after {seconds} it confirms commits without the relay, also when it wakes up "
-            "after another server has replaced it",
+            effect=f"after {seconds} the source confirms commits without the relay's "
+            "acknowledgement, even if it resumes after another server has replaced it",
             remedy=str(TIMEOUT_MILLISECONDS_MAX),
         )
     # Accept `wait_no_replica=OFF` in a replication group, because its secondaries would stop
@@ -264,7 +266,8 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
         yield UnsafeSetting(
             setting="wait_no_replica",
             shown="only with a replica",
-            effect="while the relay is not attached, it confirms commits without waiting",
+            effect="while the relay is not connected, the source confirms commits without "
+            "waiting for an acknowledgement",
             remedy="ON",
         )
 
@@ -306,7 +309,11 @@ def _set_statement_scope(semi_sync: SemiSync) -> str:
 
 
 def _config_file_advice(semi_sync: SemiSync) -> str:
-    return "" if semi_sync.word == "source" else ", and the same in its configuration file"
+    return (
+        ""
+        if semi_sync.word == "source"
+        else ", and make the same change in the server's configuration file"
+    )
 
 
 def _parse_int_or_zero(text: str) -> int:

@@ -40,7 +40,10 @@ def source_config_problem(config: SourceConfig) -> str:
         # numbers, and we have not observed how a real source and replica combine them.
         return "semi-sync over a compressed connection is not available yet"
     if config.semi_sync and config.follow not in {"", PRIMARY}:
-        return f"semi-sync needs the primary of a group, and follow is {config.follow}"
+        return (
+            "semi-sync needs the primary of a replication group, but the `follow` option is set "
+            f"to {config.follow}"
+        )
     if config.mode not in {"", GTID, POSITION_MODE}:
         return f"mode {config.mode!r} is neither {GTID} nor {POSITION_MODE}"
     if config.compression not in {"", *(each.value for each in Algorithm)}:
@@ -109,7 +112,10 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     newest = state.files[-1]
     before = newest.start.previous_gtids
     if before and not state.executed.contains(GtidSet.decode(before)):
-        return f"{refusal}: the source wrote GTIDs before the relay's first file"
+        return (
+            f"{refusal}: the source wrote GTIDs before the relay's first file, and the relay "
+            "lacks those transactions"
+        )
     if state.executed == GtidSet.decode(state.previous_gtids(newest)):
         return f"{refusal} before its newest file, {newest.name}, has a transaction with a GTID"
     return ""
@@ -183,7 +189,7 @@ def make_missing_file_fatal(error: SourceError) -> SourceError | MissingTransact
         return error
     return MissingTransactionsError(
         f"{error}; without GTIDs the relay cannot tell where to resume",
-        hint="Start again with an empty relay.",
+        hint="Start again with an empty relay, which holds no binlog files yet.",
     )
 
 

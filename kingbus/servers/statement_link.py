@@ -89,7 +89,7 @@ class PassThroughConnection:
                     self._is_sending = False
                     return
                 await trio.lowlevel.wait_writable(self._socket)
-        raise self._connection_lost_error("it accepts no data")
+        raise self._connection_lost_error("the source has stopped accepting data")
 
     async def receive(self) -> bytes:
         """Wait for data from the source, and return up to about `BLOCK_BYTES`. There is no timeout,

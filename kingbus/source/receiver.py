@@ -450,7 +450,12 @@ class Receiver:
                 and self._sessions.has_reached_binlog_end
                 and not self._outcome.is_running
             ):
-                _log.warning("connecting again", reason="only the dump is silent", **self._named)
+                _log.warning(
+                    "connecting again",
+                    reason="the binlog dump is silent, but the source answers on another "
+                    "connection",
+                    **self._named,
+                )
                 self._pulling.cancel()
 
     async def _replicate_from_chosen_sources(self, config: SourceConfig) -> None:
@@ -555,7 +560,9 @@ class Receiver:
                 with contextlib.suppress(KingbusError):
                     await self.records.remember(differs)
             return error
-        raise AssertionError("a session ends with an error")
+        raise AssertionError(
+            "a replication session always ends with an error, but this one returned normally"
+        )
 
     def _find_divergence_problem(self, config: SourceConfig, error: KingbusError) -> Problem | None:
         """If `error` means that the source's transactions have diverged from the relay's, return

@@ -144,11 +144,17 @@ class RetryPlan:
             self.new_epoch = True
             return True
         if isinstance(error, NextFileError):
-            _log.warning("skipping the end of the source's file", reason=str(error))
+            _log.warning(
+                "skipping the unreadable end of the source's binlog file, and resuming by GTID set",
+                reason=str(error),
+            )
             self.by_gtid = True
             return True
         if isinstance(error, UnknownFileError):
-            _log.warning("the source is asked by GTID set", reason=str(error))
+            _log.warning(
+                "the source lacks the relay's last binlog file, so resuming by GTID set",
+                reason=str(error),
+            )
             is_first = not self.by_gtid
             self.by_gtid = True
             return is_first
@@ -400,7 +406,10 @@ class Sessions:
         await self._records.follow(examined.known, examined.report, examined.decision)
         self._inquiry.binlog_size = info.max_binlog_size
         if examined.decision.action == "change":
-            _log.warning("the address leads to another server", source=info.address)
+            _log.warning(
+                "the source's address now leads to a different server, which becomes the source",
+                source=info.address,
+            )
 
     def _identity_at_source(self, config: SourceConfig) -> tuple[int, str]:
         """Return the server id and UUID that the relay uses at the source. The source ends a dump
@@ -483,7 +492,9 @@ class Sessions:
         session = await propose_and_apply(self._node, Command(receiver_session=proposed))
         state = self._relay.state
         if state.session != session:
-            raise SessionOverError("the log refused the receiver's session")
+            raise SessionOverError(
+                "the Raft log refused to start a new replication session with the source"
+            )
         self.retry.new_epoch = False
         self._records.session_began()
         return session

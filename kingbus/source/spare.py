@@ -304,7 +304,9 @@ class SpareConnections:
         connection, info = await self._inquiry.open(login)
         try:
             if info.server_uuid.lower() != choice.server_uuid:
-                raise SourceUnreachableError(f"{choice.address} leads to another server")
+                raise SourceUnreachableError(
+                    f"{choice.address} leads to another server than the recorded source"
+                )
             process = await self._restarts.identify(login, connection)
             account = await connection.prepare_as_spare()
             allowed = count_allowed_spare_connections(account.connections_max, voters)

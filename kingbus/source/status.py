@@ -347,15 +347,19 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
         )
         whose = "a guard's" if promotion.by_guard else "the"
         stage = {
-            PROMOTION_BEGUN: "the relay still has the old source",
-            PROMOTION_CALLING_OFF: "it is being called off",
-        }.get(promotion.state, "the relay has changed to it, but it may still be read-only")
+            PROMOTION_BEGUN: "the relay still replicates from the old source",
+            PROMOTION_CALLING_OFF: "the promotion is being called off",
+        }.get(
+            promotion.state,
+            "the relay already replicates from that server, but the server may still be read-only",
+        )
         yield Problem(
             code="promotion-open",
             subject=promotion.candidate,
             text=f"{whose} promotion of {promotion.candidate} has not ended: {stage}",
             action=action,
-            advice=f"unless a command or a guard is still at it: `{action}`{other}",
+            advice="unless a running command or a failover guard is still working on the "
+            f"promotion: `{action}`{other}",
         )
 
 

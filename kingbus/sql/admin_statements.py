@@ -338,11 +338,13 @@ def parse_grant(reader: TokenReader) -> UserStatement:
     reader.expect_word("TO")
     users = _parse_comma_list(reader, parse_account)
     if reader.word("WITH"):
-        raise not_supported_error("GRANT ... WITH: only administrators may grant")
+        raise not_supported_error(
+            "GRANT ... WITH GRANT OPTION: on a relay, only administrators may grant"
+        )
     if reader.word("AS"):
         raise not_supported_error("GRANT ... AS")
     if reader.word("IDENTIFIED"):
-        raise not_supported_error("GRANT ... IDENTIFIED: use CREATE USER")
+        raise not_supported_error("GRANT ... IDENTIFIED: use CREATE USER to set a password")
     return UserStatement(action="grant", users=users, rights=rights)
 
 
@@ -384,7 +386,7 @@ def parse_account(reader: TokenReader) -> AccountPassword:
         reader.index -= 1
     name = reader.text()
     if "\0" in name:
-        raise not_supported_error("a user with NUL in its name")
+        raise not_supported_error("a user account with a NUL character in its name")
     if len(name) > USER_NAME_CHARS_MAX:
         raise user_name_too_long(name)
     # The tokenizer reads the @'host' part of an account as a user variable.
@@ -410,12 +412,16 @@ def _parse_account_and_password(reader: TokenReader) -> AccountPassword:
             raise _unknown_plugin_error(plugin)
         native = plugin == "mysql_native_password"
         if reader.next.is_word("AS"):
-            raise not_supported_error("IDENTIFIED ... AS: a relay stores verifiers of its own")
+            raise not_supported_error(
+                "IDENTIFIED ... AS with a hash: a relay needs the password itself"
+            )
     reader.expect_word("BY")
     if reader.word("RANDOM"):
         raise not_supported_error("IDENTIFIED BY RANDOM PASSWORD")
     if reader.word("PASSWORD"):
-        raise not_supported_error("IDENTIFIED BY PASSWORD: a relay stores verifiers of its own")
+        raise not_supported_error(
+            "IDENTIFIED BY PASSWORD with a hash: a relay needs the password itself"
+        )
     return replace(account, password=reader.string(), native=native)
 
 
@@ -531,7 +537,7 @@ def _expect_global_level(reader: TokenReader) -> None:
         raise not_supported_error("roles")
     reader.expect_word("ON")
     if not reader.operator("*"):
-        raise not_supported_error("privileges on anything but *.*")
+        raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
     if not reader.operator("."):
-        raise not_supported_error("privileges on anything but *.*")
+        raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
     reader.expect_operator("*")

@@ -185,7 +185,9 @@ async def execute_admin_statement(
         case UserStatement():
             require(ADMIN, by, "CREATE USER")
     if len(statement.users) > USERS_PER_STATEMENT_MAX:
-        raise not_supported_error(f"more than {USERS_PER_STATEMENT_MAX} users in one statement")
+        raise not_supported_error(
+            f"changing more than {USERS_PER_STATEMENT_MAX} user accounts in one statement"
+        )
     if statement.action == "create" and any(
         has_password(each.user or "", each.password) for each in statement.users
     ):
@@ -238,7 +240,14 @@ def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) ->
     for user in users:
         if (user.name, user.host.text) in accounts and has_any_right(user.rights, *order.rights):
             through = "SUPER" if ADMIN in user.rights else "BINLOG_ADMIN"
-            yield 1105, f"'{user.name}'@'{user.host.text}' still has this right through {through}"
+            yield (
+                1105,
+                (
+                    f"after the REVOKE, '{user.name}'@'{user.host.text}' "
+                    "still has this right through "
+                    f"{through}"
+                ),
+            )
 
 
 def _long_password_notes(order: UserStatement) -> Iterator[Note]:
@@ -275,7 +284,7 @@ async def _start_stop_or_reset_replica(
         case "RESET":
             if not statement.everything:
                 raise not_supported_error(
-                    "RESET REPLICA without ALL: a relay's log is what it serves, see PURGE"
+                    "RESET REPLICA without ALL: to remove a relay's files, use PURGE BINARY LOGS"
                 )
             await administration.forget_source()
     return []
@@ -334,7 +343,7 @@ def build_source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceCha
             allowed = _ALLOWED_OPTION_VALUES.get(option, ())
             said = value.upper() if isinstance(value, str) else value
             if said not in allowed:
-                raise not_supported_error(f"{option} with this value in CHANGE REPLICATION SOURCE")
+                raise not_supported_error(f"this value of {option} in CHANGE REPLICATION SOURCE")
     change = SourceChange(**changes)  # type: ignore[arg-type]
     if has_password(change.user or "", change.password):
         raise wrong_source_option("SOURCE_USER", f"it {PASSWORD_IN_NAME_MESSAGE}")
@@ -350,7 +359,7 @@ def _parse_string_option(option: str, value: Value) -> str:
 def _parse_host_option(option: str, value: Value) -> str:
     host = _parse_string_option(option, value)
     if not host or len(host) > HOST_CHARS_MAX or any(sign in host for sign in " \t\r\n/@"):
-        raise wrong_source_option(option, "it takes the name or address of a host")
+        raise wrong_source_option(option, "the value must be a host name or an IP address")
     return host
 
 

@@ -158,7 +158,7 @@ async def evaluate_all(
 
 async def _run_subquery(subquery: Subquery, scope: Scope) -> Sequence[Row]:
     if scope.query is None:
-        raise not_supported_error("a query inside this statement")
+        raise not_supported_error("a subquery in this kind of statement")
     return await scope.query(subquery.select, scope)
 
 

@@ -178,7 +178,7 @@ class ExpressionReader(TokenReader, ABC):
         """Enter one more level of nesting. Raises error 3170 beyond `NESTING_DEPTH_MAX` levels."""
         self.depth += 1
         if self.depth > NESTING_DEPTH_MAX:
-            raise work_limit_exceeded_error("expressions inside each other", NESTING_DEPTH_MAX)
+            raise work_limit_exceeded_error("levels of nested expressions", NESTING_DEPTH_MAX)
 
     def _binary(self, rank: int) -> Expression:
         left = self._parse_unary_expression()
@@ -227,7 +227,9 @@ class ExpressionReader(TokenReader, ABC):
             case "LIKE":
                 found = Operation("like", (left, self._binary(rank + 1)))
                 if self.word("ESCAPE") and self.string() != "\\":
-                    raise not_supported_error("LIKE with another ESCAPE")
+                    raise not_supported_error(
+                        "LIKE with an ESCAPE character other than the backslash"
+                    )
             case "BETWEEN":
                 low = self._binary(rank + 1)
                 self.expect_word("AND")
@@ -294,7 +296,7 @@ class ExpressionReader(TokenReader, ABC):
             else:
                 found = self.expression()
                 if self.next.kind is Kind.OPERATOR and self.next.text == ",":
-                    raise not_supported_error("rows of several values")
+                    raise not_supported_error("row constructors such as (1, 2)")
             self.expect_operator(")")
             return found
         negative = False

@@ -236,7 +236,9 @@ def _substring_index(_session: Session, arguments: list[Value]) -> Value:
 def _replace(_session: Session, arguments: list[Value]) -> Value:
     text, old, new = map(str, arguments)
     if old and len(text) + text.count(old) * len(new) > len(text) * 4 + 4096:
-        raise not_supported_error("REPLACE that makes a text many times as long")
+        raise not_supported_error(
+            "a REPLACE() whose result is more than four times as long as its input"
+        )
     return text.replace(old, new) if old else text
 
 

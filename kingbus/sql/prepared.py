@@ -47,7 +47,7 @@ class PreparedStatements:
         parameters, and the errors of `parse`.
         """
         if any(token.text == "?" and token.kind is Kind.OPERATOR for token in tokenize_sql(sql)):
-            raise not_supported_error("a prepared statement with parameters")
+            raise not_supported_error("a prepared statement with ? parameter markers")
         statement = parse(sql)
         if isinstance(statement, Select):
             check_tables(statement)

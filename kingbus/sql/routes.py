@@ -234,7 +234,9 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
     if _RELAY_STATEMENTS.fullmatch(f"{first} {second}") or sql == _MAXWELL_SERVER_ID_QUERY:
         return RoutedStatement(Route.RELAY)
     if _may_change_source_binlog(sql, first):
-        raise not_supported_error("a statement that could change the source's log, through a relay")
+        raise not_supported_error(
+            "a statement that could change the source's log, sent through a relay"
+        )
     if first in {"PREPARE", "EXECUTE"} and _BINLOG_POSITION_PATTERN.search(
         sql, 0, _PARSED_CHARS_MAX
     ):

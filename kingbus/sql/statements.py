@@ -550,7 +550,7 @@ def _check_syntax_tree_depth(statement: Statement) -> None:
     while left:
         part, level = left.pop()
         if level > SYNTAX_TREE_DEPTH_MAX:
-            raise work_limit_exceeded_error("operators inside each other", SYNTAX_TREE_DEPTH_MAX)
+            raise work_limit_exceeded_error("levels of nested operators", SYNTAX_TREE_DEPTH_MAX)
         if isinstance(part, tuple):
             left += ((each, level) for each in part)
         elif is_dataclass(part):

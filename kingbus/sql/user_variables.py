@@ -77,7 +77,9 @@ class UserVariables:
         if value_memory_size(value) > VALUE_BYTES_MAX:
             raise TooManyVariablesError(f"the value of @{name} is too long")
         if key not in self._values and len(self._values) >= USER_VARIABLES_MAX:
-            raise TooManyVariablesError(f"more than {USER_VARIABLES_MAX} user variables")
+            raise TooManyVariablesError(
+                f"a connection may not set more than {USER_VARIABLES_MAX} user variables"
+            )
         size = (
             self._share.held
             - self._name_bytes
@@ -86,7 +88,8 @@ class UserVariables:
         )
         if size > VARIABLES_TOTAL_BYTES_MAX:
             raise TooManyVariablesError(
-                f"more than {VARIABLES_TOTAL_BYTES_MAX} bytes in user variables"
+                f"a connection may not hold more than {VARIABLES_TOTAL_BYTES_MAX} bytes in user "
+                "variables"
             )
         name_bytes = self._name_bytes + (0 if key in self._values else text_memory_size(key))
         self._share.hold(size + name_bytes)

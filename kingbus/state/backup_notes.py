@@ -16,7 +16,7 @@ def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
     changed = dict(state.backups)
     if note.forgotten:
         if before is None:
-            return f"no backup {note.name} is noted"
+            return f"no backup named {note.name} is registered"
         del changed[note.name]
     else:
         try:

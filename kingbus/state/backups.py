@@ -55,7 +55,7 @@ def describe_backup_limit(backups: Mapping[str, Backup], note: BackupNote) -> st
     """
     others = [each for name, each in backups.items() if name != note.name]
     if len(others) >= BACKUPS_MAX:
-        return f"{BACKUPS_MAX} backups are noted already"
+        return f"the limit of {BACKUPS_MAX} registered backups is reached"
     if sum(len(each.gtids.encode()) for each in others) + len(note.gtids) > BACKUPS_BYTES_MAX:
         return f"the GTID sets of all registered backups exceed {BACKUPS_BYTES_MAX >> 20} MiB"
     return ""

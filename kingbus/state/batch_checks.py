@@ -52,19 +52,31 @@ def find_source_skip_error(state: RelayContents, skip: SourceSkip) -> str:
     if reason := _find_session_error(state, skip):
         return reason
     if not state.has_file_of_current_source or state.files[-1].name != skip.file_name:
-        return f"file {skip.file_name} of epoch {skip.epoch} is not the open binlog file"
+        return (
+            f"the source skipped events in {skip.file_name} (epoch {skip.epoch}), which is not "
+            "the binlog file that the relay is receiving"
+        )
     if state.open_transaction is not None:
         return "a gap inside a transaction"
     if not state.visible.position == skip.start_position < skip.end_position:
-        return f"{skip.start_position} to {skip.end_position} does not continue the file"
+        return (
+            f"the skipped binlog range {skip.start_position} to {skip.end_position} is empty or "
+            "does not begin at the end of the stored binlog file"
+        )
     return ""
 
 
 def _find_session_error(state: RelayContents, meta: EventBatch | SourceSkip) -> str:
     if meta.channel != state.channel:
-        return f"channel {meta.channel} is not served"
+        return (
+            f"the binlog events are for replication channel {meta.channel}, which this relay does "
+            "not serve"
+        )
     if not state.session or meta.session != state.session:
-        return f"session {meta.session} is not valid; the valid one is {state.session}"
+        return (
+            f"the binlog events come from source connection {meta.session}, but the current "
+            f"connection is {state.session}"
+        )
     if meta.sequence != state.next_sequence:
         return f"sequence {meta.sequence} instead of {state.next_sequence}"
     if meta.epoch != state.epoch:
@@ -77,24 +89,27 @@ def _find_packet_offset_error(meta: EventBatch, packet_bytes: int) -> str:
     events are consistent with each other. Returns a description of the first error, or "".
     """
     if len(meta.packet_offsets) % 4 or not meta.packet_offsets:
-        return "a batch without whole packet offsets"
+        return "the event batch's list of packet offsets is empty or truncated"
     offsets = _decode_uint32_array(meta.packet_offsets)
     highest = int(max(offsets) if isinstance(offsets, tuple) else offsets.max())
     if highest > PACKETS_BYTES_MAX or 0 < packet_bytes < highest + PACKET_HEADER_BYTES:
-        return f"packet offsets past the {packet_bytes} bytes of the entry"
+        return f"a packet offset lies beyond the {packet_bytes} bytes of the event batch"
     if offsets[0] or not _is_increasing(offsets, PACKET_HEADER_BYTES - 1):
-        return "packet offsets that are not in ascending order"
+        return "the event batch's packet offsets do not ascend from 0"
     if len(meta.transaction_packets) % 4:
-        return "a batch without whole transaction offsets"
+        return "the event batch's list of transaction starts is truncated"
     starts = _decode_uint32_array(meta.transaction_packets)
     if len(starts) and (not _is_increasing(starts, 0) or starts[-1] >= len(offsets)):
-        return "transactions that begin in packets which are not there"
+        return "the event batch's transaction starts are out of order or refer to missing packets"
     if meta.visible_packets > len(offsets):
         return f"{meta.visible_packets} visible packets of {len(offsets)}"
     if not meta.start_position <= meta.visible_position <= meta.end_position:
-        return "a visible position outside the batch"
+        return "the end of the last complete transaction lies outside the event batch"
     if meta.visible_packets == len(offsets) and meta.visible_position != meta.end_position:
-        return "a visible position that is not the end of a wholly visible batch"
+        return (
+            "the event batch has only complete transactions, but does not end where the last "
+            "transaction ends"
+        )
     if not meta.visible_packets and meta.visible_position != meta.start_position:
         return "a visible position without a visible packet"
     return ""
@@ -126,13 +141,19 @@ def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
         if state.open_transaction is not None or state.ends_in_event:
             return "a file begins while a transaction is open"
         if meta.begins_in_transaction or meta.begins_in_event:
-            return "a file begins in the middle of a transaction or event"
+            return "a new binlog file begins in the middle of a transaction or event"
         if meta.start_position != FIRST_EVENT_POSITION or meta.gap_before:
-            return f"a file begins at {meta.start_position} with a gap of {meta.gap_before}"
+            return (
+                "a new binlog file must begin at position 4 without a gap, not at "
+                f"{meta.start_position} with a gap of {meta.gap_before} bytes"
+            )
         if not 0 < len(meta.file_name) <= FILE_NAME_LENGTH_MAX or "\0" in meta.file_name:
-            return "a file with an impossible name"
+            return "the new binlog file's name is empty, too long, or contains a NUL character"
         if _was_binlog_name_used(state, meta.file_name):
-            return f"file {meta.file_name} of epoch {state.epoch} was held already"
+            return (
+                f"the source sent binlog file {meta.file_name} (epoch {state.epoch}) anew, but "
+                "that file was held already by the relay"
+            )
         if not meta.visible_packets:
             return "a file begins without a visible event"
         return ""
@@ -140,16 +161,22 @@ def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
         meta.epoch,
         meta.file_name,
     ):
-        return f"file {meta.file_name} of epoch {meta.epoch} is not the open binlog file"
+        return (
+            f"the events belong to {meta.file_name} (epoch {meta.epoch}), which is not the binlog "
+            "file that the relay is receiving"
+        )
     if meta.gap_before and (state.open_transaction is not None or state.ends_in_event):
         return "a gap inside a transaction"
     if meta.start_position != state.next_batch_position + meta.gap_before:
         return (
-            f"position {meta.start_position} is not the end "
-            f"of the file, {state.next_batch_position}"
+            f"the events begin at binlog position {meta.start_position}, but the stored file ends "
+            f"at {state.next_batch_position}"
         )
     if meta.begins_in_event != state.ends_in_event:
-        return "the batch does not continue the event that is open"
+        return (
+            "the event batch and the previous batch disagree on whether a binlog event is split "
+            "between them"
+        )
     return ""
 
 
@@ -176,21 +203,30 @@ def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
     was_open = state.open_transaction is not None
     goes_on = was_open and not meta.visible_packets
     if meta.begins_in_transaction != was_open:
-        return "the batch and the state differ on whether a transaction is open"
+        return "the event batch and the relay state disagree on whether a transaction is incomplete"
     if meta.closes_transaction != (was_open and not goes_on):
-        return "the batch leaves the open transaction without its end"
+        return "the event batch is inconsistent about whether it ends the incomplete transaction"
     if tail_is_open != (meta.visible_packets < packets):
-        return "the visible part does not agree with the end of the batch"
+        return "the event batch is inconsistent about whether its last transaction is complete"
     if open_here not in {0, 1} or (open_here and not tail_is_open):
-        return f"{meta.visible_transactions} of {starts} transactions end in the batch"
+        return (
+            f"the event batch begins {starts} transactions and completes "
+            f"{meta.visible_transactions} of them, which is inconsistent"
+        )
     if goes_on and starts:
-        return "a transaction begins inside another"
+        return (
+            "in the event batch, a transaction begins inside an earlier transaction that has not "
+            "ended"
+        )
     if tail_is_open and not goes_on and not open_here:
-        return "the batch ends in a transaction that begins nowhere"
+        return "the event batch ends in a transaction whose beginning was never received"
     if open_here:
         last = int.from_bytes(meta.transaction_packets[-4:], "little")
         if last != meta.visible_packets:
-            return "the open transaction does not begin at the visible end"
+            return (
+                "the event batch's incomplete transaction does not begin right after its last "
+                "complete transaction"
+            )
     return ""
 
 
@@ -204,13 +240,16 @@ def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidR
     rises = True
     for uuid, tag, first, last in runs:
         if len(uuid) not in {0, 16}:
-            return "a server uuid is not of 16 bytes"
+            return "a GTID in the event batch has a server uuid that is not 16 bytes long"
         if not 0 < first <= last <= GTID_NUMBER_MAX:
-            return f"an impossible run of transactions, {first} to {last}"
+            return f"the event batch has an invalid range of GTID numbers, {first} to {last}"
         if tag and (uuid, tag) not in reached and not is_valid_gtid_tag(tag):
-            return "a run of transactions with an impossible tag"
+            return "a GTID in the event batch has an invalid tag"
         if uuid and state.executed.overlaps_run(uuid, tag, first, last):
-            return f"{format_gtid(uuid, tag, first)} or later is held already"
+            return (
+                f"the event batch repeats a transaction: {format_gtid(uuid, tag, first)} or a "
+                "later GTID is held already by the relay"
+            )
         count += last - first + 1
         named += last - first + 1 if uuid else 0
         rises &= not uuid or reached.get((uuid, tag), 0) < first
@@ -220,10 +259,13 @@ def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidR
     # Count the distinct GTIDs to find duplicates only if the GTID numbers do not ascend. Ascending
     # numbers cannot repeat, and building the set is slow.
     if not rises and gtid_set_from_ranges(runs).count() != named:
-        return "a transaction is in the batch twice"
+        return "the same GTID occurs twice in the event batch"
     if state.open_transaction is not None and state.open_transaction.gtid.uuid:
         opened = state.open_transaction.gtid
         for uuid, tag, first, last in runs:
             if (uuid, tag) == (opened.uuid, opened.tag) and first <= opened.first <= last:
-                return "the open transaction begins again"
+                return (
+                    "the incomplete transaction of the previous event batch begins again with "
+                    "the same GTID"
+                )
     return ""

@@ -259,14 +259,17 @@ def find_source_choice_error(present: SourceChoice | None, choice: SourceChoice)
     if choice.number != number:
         # Reject the proposed record of the replication source, because its author started from an
         # outdated revision of that record.
-        return f"choice {choice.number} is not the next one, {number}"
+        return (
+            f"the proposed source record has revision {choice.number}, but revision {number} is "
+            "expected"
+        )
     # A record without a source address is valid only before the first source is chosen. Such a
     # record exists to hold approved addresses or, after a restore from an archive, the list of
     # replicas with table filters.
     has_notes = bool(choice.filtered) or choice.HasField("approved")
     is_early = has_notes if present is None else not present.address
     if not (choice.address or is_early) or len(choice.retired) > FORMER_SOURCES_MAX:
-        return "a choice without an address, or with too many retired servers"
+        return "the proposed source record has no source address, or lists too many former sources"
     restored = [each.left_out for each in choice.restored]
     try:
         for gtids in (

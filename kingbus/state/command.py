@@ -338,12 +338,15 @@ def split(data: BytesLike) -> tuple[memoryview, int]:
     """
     view = memoryview(data)
     if len(view) < LENGTH_PREFIX_BYTES:
-        raise MalformedCommandError(f"an entry of {len(view)} bytes is too short for a command")
+        raise MalformedCommandError(
+            f"a Raft log entry of {len(view)} bytes is too short to contain a command"
+        )
     length = int.from_bytes(view[:LENGTH_PREFIX_BYTES], "little")
     end = LENGTH_PREFIX_BYTES + length
     if length > COMMAND_BYTES_MAX or end > len(view):
         raise MalformedCommandError(
-            f"an entry of {len(view)} bytes names a command of {length} bytes"
+            f"a Raft log entry of {len(view)} bytes cannot contain the command of {length} bytes "
+            "that its length prefix announces"
         )
     return view[LENGTH_PREFIX_BYTES:end], end
 
@@ -388,17 +391,20 @@ def decode(data: BytesLike) -> tuple[Command, memoryview]:
     try:
         command.ParseFromString(bytes(body))
     except DecodeError as error:
-        raise MalformedCommandError("an entry's command does not parse") from error
+        raise MalformedCommandError(
+            "the command in a Raft log entry is not valid protobuf"
+        ) from error
     if command.version > COMMAND_VERSION:
         raise UnknownCommandVersionError(
             f"the log holds a command of version {command.version}; "
             f"this program knows version {COMMAND_VERSION}"
         )
     if command.version == 0 or command.WhichOneof("kind") is None:
-        raise MalformedCommandError("an entry's command has no kind")
+        raise MalformedCommandError("the command in a Raft log entry has no kind or no version")
     packets = memoryview(data)[packets_offset:]
     if len(packets) and command.WhichOneof("kind") != "event_batch":
         raise MalformedCommandError(
-            f"{len(packets)} bytes of packets follow a {command.WhichOneof('kind')} command"
+            f"a Raft log entry has {len(packets)} bytes of MySQL packets after a "
+            f"{command.WhichOneof('kind')} command, which carries none"
         )
     return command, packets

@@ -83,9 +83,12 @@ def apply_channel_creation(state: RelayContents, added: Channel) -> str:
     if added.name in state.channels:
         return f"channel {added.name} already exists"
     if added.number != state.highest_channel_number + 1 or len(state.channels) >= CHANNELS_MAX:
-        return f"channel {added.number} is not the next one"
+        return (
+            f"the new replication channel's number {added.number} is not the next free number, or "
+            "there are too many channels"
+        )
     if not CHANNEL_NAME.fullmatch(added.name):
-        return "an invalid channel name"
+        return "the new replication channel's name is invalid"
     removed = state.removed_channels
     if removed is not None:
         others = [name for name in removed.names if name != added.name]
@@ -105,7 +108,7 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
     """
     last = state.highest_channel_number
     if not 0 < gone.number <= last:
-        return f"there was no channel {gone.number}"
+        return f"no replication channel has ever had the number {gone.number}"
     before = state.removed_channels
     names = [name for name in (before.names if before is not None else ()) if name != gone.name]
     state.removed_channels = RemovedChannels(
@@ -130,7 +133,7 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
 
 def apply_cluster_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
     if state.has_identity:
-        return "the cluster already has an identity"
+        return "the cluster's server ids and UUIDs are already fixed"
     state.drawn_identity = drawn.number
     return ""
 
@@ -142,7 +145,9 @@ def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
         # that is down still has only the former key.
         is_next = key.former_id == stored.key_id and not stored.former_id
         if not is_next:
-            return "the cluster already has another key"
+            return (
+                "the cluster already has a different cluster key, which this key cannot replace now"
+            )
     state.cluster_key = copy_protobuf_message(key)
     return ""
 
@@ -154,6 +159,9 @@ def apply_peer_tls(state: RelayContents, peer_tls: PeerTls) -> None:
 def apply_certificate(state: RelayContents, made: ServerCertificate) -> str:
     stored = state.server_certificate
     if made.number != (1 if stored is None else stored.number + 1):
-        return f"certificate {made.number} is not the next one"
+        return (
+            f"the new server certificate's number {made.number} does not follow the stored "
+            "certificate's number"
+        )
     state.server_certificate = copy_protobuf_message(made)
     return ""

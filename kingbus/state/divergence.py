@@ -48,7 +48,11 @@ class DifferingSources:
         if not uuid or uuid != uuid.lower():
             return "a source without a server uuid"
         if record.settled:
-            return "" if self._records.pop(uuid, None) is not None else "no difference is known"
+            return (
+                ""
+                if self._records.pop(uuid, None) is not None
+                else "no difference is known between this source's history and the relay's binlog"
+            )
         if uuid in self._records:
             # Keep the first report of this source's divergence, because that report names the lost
             # GTIDs.
@@ -56,7 +60,7 @@ class DifferingSources:
         if len(self._records) >= DIVERGED_SOURCES_MAX:
             return f"{DIVERGED_SOURCES_MAX} sources already differ"
         if len(record.reason) > REASON_CHARS_MAX:
-            return "the reason is too long"
+            return "the reason given for the source's divergence is too long"
         try:
             if record.lost:
                 GtidSet.decode(record.lost)

@@ -195,13 +195,17 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
     """
     role, identity = changes.get("role"), changes.get("identity", entry.identity)
     if role and (entry.address == choice.address or (identity and identity == choice.server_uuid)):
-        raise IllegalEditError(f"{entry.address} is the source, or has its identity")
+        raise IllegalEditError(
+            f"the role of {entry.address} cannot be changed: that server is the source, or has "
+            "the source's server UUID"
+        )
     if not role and entry.identity not in {"", identity}:
         raise IllegalEditError(f"{entry.address} is recorded as {entry.identity}, not {identity}")
     is_new = all(each.address != entry.address for each in choice.instances)
     if is_new and len(choice.instances) >= INSTANCES_MAX:
         raise IllegalEditError(
-            f"{INSTANCES_MAX} instances are recorded already", hint="kingbus instance list"
+            f"the limit of {INSTANCES_MAX} recorded database servers is reached",
+            hint="kingbus instance list",
         )
     if role:
         _clear_awaits_rejoin(choice, entry.identity)

@@ -56,7 +56,7 @@ def describe_join_token_limit(state: "RelayContents", token: JoinToken) -> str:
     """Return the limit that storing this join token would exceed, as a message, or ""."""
     others = [each for each in state.join_tokens.values() if each.id != token.id]
     if sum(not _is_used_or_expired(each, token.created) for each in others) >= TOKENS_MAX:
-        return f"there are {TOKENS_MAX} unused join tokens"
+        return f"the cluster already has the maximum of {TOKENS_MAX} unused join tokens"
     return ""
 
 

@@ -21,7 +21,10 @@ def apply_journal(state: "RelayContents", added: JournalLines) -> str:
     Returns "" on success. If a line is too long, nothing is appended and the reason is returned.
     """
     if has_oversized_line(added.lines, JOURNAL_SIZE_LIMITS):
-        return f"a journal line is longer than {JOURNAL_SIZE_LIMITS.line_bytes_max} bytes"
+        return (
+            "a line for the cluster's event journal is longer than "
+            f"{JOURNAL_SIZE_LIMITS.line_bytes_max} bytes"
+        )
     state.journal = append_within_limits(
         state.journal, added.lines, state.index, JOURNAL_SIZE_LIMITS
     )

@@ -23,7 +23,9 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     file.
     """
     if purge.channel != state.channel:
-        return f"channel {purge.channel} is not served"
+        return (
+            f"the purge is for replication channel {purge.channel}, which this relay does not serve"
+        )
     if purge.description:
         return _apply_partial_file_purge(state, changes, purge)
     count = 0
@@ -32,7 +34,10 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     if not count:
         # There is nothing to purge. This is normal on a node that joined later and never had the
         # binlog files that the other nodes are purging.
-        return f"no complete file ends before index {purge.first_index}"
+        return (
+            f"no closed binlog file ends before Raft log index {purge.first_index}, so nothing "
+            "can be purged"
+        )
     drop_oldest_binlog_files(state, changes, count)
     return ""
 
@@ -46,20 +51,26 @@ def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Pur
     otherwise the reason why nothing was changed.
     """
     if not state.files:
-        return "there is no file to cut"
+        return "there is no file in the relay's binlog whose beginning could be purged"
     row = state.files[-1]
     if len(purge.description) > FORMAT_DESCRIPTION_BYTES_MAX:
-        return f"a FORMAT_DESCRIPTION event of {len(purge.description)} bytes"
+        return (
+            "the purge command's FORMAT_DESCRIPTION event is too large, at "
+            f"{len(purge.description)} bytes"
+        )
     if not purge.mark and row.last_index >= purge.first_index:
         mark = state.mark
         if mark is None or mark.index >= purge.first_index:
-            return f"index {row.last_index} and later entries must stay"
+            return (
+                "the current binlog file cannot be partly purged, because Raft log entry "
+                f"{row.last_index} and later entries must be kept"
+            )
         _purge_open_file_up_to(state, changes, mark)
         return ""
     if state.open_transaction is not None or state.ends_in_event:
         return "a transaction is open"
     if purge.mark and row.first_index > row.last_index:
-        return "nothing is held of the open file"
+        return "no events of the current binlog file are stored, so nothing can be purged"
     # This also runs if no events of the binlog file are left. The purge then only advances the
     # file's first Raft log index, so that older Raft log entries can be deleted.
     cut = _build_state_after_cut(state, purge.description)

@@ -90,7 +90,8 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
         which = f"the smallest reserve-data-size ({size}, on {', '.join(names)})"
     return (
         f"{which} is less than {BINLOGS_IN_RESERVE_MIN} x the source's max_binlog_size "
-        f"({format_size(max_binlog_size)}): the open file is never purged"
+        f"({format_size(max_binlog_size)}): the disk space may run out, because the current "
+        "binlog file is never purged"
     )
 
 

@@ -27,7 +27,10 @@ from kingbus.state.contents import RelayContents, copy_protobuf_message
 
 def apply_source_config(state: RelayContents, changes: Changes, config: SourceConfig) -> str:
     if config.channel != state.channel:
-        return f"channel {config.channel} is not served"
+        return (
+            f"the source configuration is for replication channel {config.channel}, which this "
+            "relay does not serve"
+        )
     if not config.started or _source_fingerprint(config) != _source_fingerprint(
         state.source_config
     ):
@@ -45,7 +48,10 @@ def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceCh
     another server or address.
     """
     if choice.channel != state.channel:
-        return f"channel {choice.channel} is not served"
+        return (
+            f"the source record is for replication channel {choice.channel}, which this relay "
+            "does not serve"
+        )
     if reason := find_source_choice_error(state.choice, choice):
         return reason
     state.choice = copy_protobuf_message(choice)
@@ -75,23 +81,44 @@ def _source_fingerprint(config: SourceConfig | None) -> bytes:
 
 def apply_receiver_session(state: RelayContents, changes: Changes, session: ReceiverSession) -> str:
     if session.channel != state.channel:
-        return f"channel {session.channel} is not served"
+        return (
+            f"the source connection is for replication channel {session.channel}, which this "
+            "relay does not serve"
+        )
     flavor = session.flavor or MYSQL
     if state.flavor not in {"", flavor}:
-        return f"the log comes from a {state.flavor} source, the session from a {flavor} source"
+        return (
+            f"server flavors cannot be mixed: the log comes from a {state.flavor} source, the "
+            f"session from a {flavor} source"
+        )
     if state.differing.against(session.source_uuid) is not None:
-        return f"the history of source {session.source_uuid} differs from what is stored"
+        return (
+            f"the transaction history of source {session.source_uuid} differs from what is stored "
+            "in the relay"
+        )
     if not _is_chosen_source(state, session):
-        return f"{session.source_uuid} at {session.source_address} is not the chosen source"
+        return (
+            f"server {session.source_uuid} at {session.source_address} is not the server that the "
+            "cluster has chosen as its source"
+        )
     if session.epoch < state.epoch:
-        return f"epoch {session.epoch} is over, the current one is {state.epoch}"
+        return (
+            "the source connection belongs to an earlier series of binlog files: epoch "
+            f"{session.epoch} is over, the current one is {state.epoch}"
+        )
     holds_epoch = bool(state.files) and state.files[-1].epoch == session.epoch
     if holds_epoch and state.source and state.source.source_uuid != session.source_uuid:
-        return f"another source uuid needs an epoch above {state.epoch}"
+        return (
+            "a source with another server UUID begins a new series of binlog files, so it needs "
+            f"an epoch above {state.epoch}"
+        )
     if state.accepted_gap and session.epoch == state.epoch:
         # Reject a source connection that was prepared before an operator accepted a GTID gap. That
         # connection would continue the old binlog file, but a new file must begin after the gap.
-        return f"a session after an accepted gap needs an epoch above {state.epoch}"
+        return (
+            "after an accepted GTID gap a new series of binlog files must begin, so the source "
+            f"connection needs an epoch above {state.epoch}"
+        )
     if state.is_empty:
         try:
             start_set = GtidSet.decode(session.start_set) if session.start_set else GtidSet()
@@ -119,9 +146,15 @@ def apply_receiver_session(state: RelayContents, changes: Changes, session: Rece
 
 def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str:
     if settings.channel != state.channel:
-        return f"channel {settings.channel} is not served"
+        return (
+            f"the source's settings are for replication channel {settings.channel}, which this "
+            "relay does not serve"
+        )
     if state.source is None or not state.session or settings.session != state.session:
-        return f"session {settings.session} is not valid, the valid one is {state.session}"
+        return (
+            f"the source's settings come from connection {settings.session}, but the current "
+            f"connection is {state.session}"
+        )
     source = copy_protobuf_message(state.source)
     source.ClearField("variables")
     source.variables.update(settings.variables)
@@ -161,15 +194,21 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
     This also ends the current connection to the source, whose stream lacks those transactions.
     """
     if gap.channel != state.channel:
-        return f"channel {gap.channel} is not served"
+        return (
+            f"the GTID gap is for replication channel {gap.channel}, which this relay does not "
+            "serve"
+        )
     if state.is_empty:
-        return "an empty relay has no gap; it starts at start-from"
+        return (
+            "a relay without binlog files has no GTID gap to accept; it starts at the position "
+            "in start-from"
+        )
     try:
         gtids = GtidSet.decode(gap.gtids).subtract(state.executed)
     except MalformedGtidSetError as error:
         return str(error)
     if not gtids:
-        return "none of these transactions is missing"
+        return "there is no gap to accept: none of the given GTIDs is missing from the relay"
     end_receiver_session(state, changes)
     state.executed = state.executed.union(gtids)
     # Move the relay's MariaDB GTID position to the gap's GTIDs, even if their sequence numbers are
@@ -205,9 +244,12 @@ def apply_history_differs(state: RelayContents, changes: Changes, record: Histor
     why nothing was changed.
     """
     if record.channel != state.channel:
-        return f"channel {record.channel} is not served"
+        return (
+            f"the report of a diverged source is for replication channel {record.channel}, which "
+            "this relay does not serve"
+        )
     if state.source is None:
-        return "there has been no source yet"
+        return "the relay has never been connected to a source"
     reason = state.differing.take(record)
     if not reason and state.source.source_uuid == record.source_uuid:
         end_receiver_session(state, changes)

@@ -92,7 +92,7 @@ def get_suspect_reason(choice: SourceChoice, identity: str) -> str:
     if identity == choice.server_uuid:
         return ""
     if user := get_table_filter_user(choice, identity):
-        return f"it has replicated as user {user}, with --tables"
+        return f"the server has replicated as user {user}, who receives only some tables (--tables)"
     return SKIPPED_TRANSACTIONS_REASON if _restore_skipped_transactions(choice, identity) else ""
 
 
@@ -197,7 +197,11 @@ def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
             settings = record.lax_flushing or sighting.lax_flushing
             unproven = "restarted without a sign of an orderly shutdown"
             event = "crashed" if sighting.shutdown == "crash" else unproven
-            mark(choice, identity, f"it has {event} while it had {settings}")
+            mark(
+                choice,
+                identity,
+                f"the server has {event} while it had {settings}, so it may have lost rows",
+            )
     if record.started != sighting.started or not record.binlog:
         record.binlog = sighting.binlog
     record.started, record.lax_flushing = sighting.started, sighting.lax_flushing
@@ -224,7 +228,12 @@ def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> 
     }
     known = {e.identity for e in choice.instances} | {e.identity for e in choice.servers}
     for identity in sorted(known - alike - {"", choice.server_uuid}):
-        mark(choice, identity, "it may have applied transactions that the source has left out")
+        mark(
+            choice,
+            identity,
+            "the server may have applied transactions that a point-in-time recovery of the "
+            "source skipped",
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -246,10 +255,16 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
     recorded.
     """
     if doubt := describe_data_loss_risk(choice, result.against):
-        return f"nothing is recorded, because the other server is suspect: {doubt}"
+        return (
+            "the comparison is not recorded, because the reference server is suspect and may "
+            f"have wrong rows itself: {doubt}"
+        )
     candidates = {e.identity for e in choice.instances if e.may_promote and e.role != "seeding"}
     if result.against not in {choice.server_uuid, *candidates}:
-        return "nothing is recorded, because the other server is neither the source nor a candidate"
+        return (
+            "the comparison is not recorded, because the reference server is neither the source "
+            "nor a candidate for promotion"
+        )
     was_suspect = bool(describe_data_loss_risk(choice, result.identity))
     if result.difference:
         # If the source and a replica have different rows, mark the replica as wrong, unless the
@@ -264,18 +279,27 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
             # distrusting the server.
         )
         record.suspect, record.verified_at = result.difference, 0
-        return f"the {'other ' if is_source else ''}server is recorded as suspect"
+        return (
+            f"the {'other ' if is_source else ''}server is recorded as suspect, because the "
+            "compared tables differ"
+        )
     if not result.is_complete:
-        return "nothing is recorded, because not all tables were compared"
+        return "the server is not recorded as verified, because not all of its tables were compared"
     record = _find_or_add_record(choice, result.identity)
     if record.omissions:
-        return f"the server stays suspect, because it still replicates with {record.omissions}"
+        return (
+            "the server's rows are still not trusted, because the server still replicates with "
+            f"{record.omissions}"
+        )
     if record.suspect_number != result.suspect_number:
-        return "nothing is recorded, because the server was marked meanwhile; repeat the command"
+        return (
+            "the comparison is not recorded, because a new doubt about the server's rows arose "
+            "while it ran; repeat the command"
+        )
     clear(choice, result.identity)
     record.verified_at = now
-    return "the server is recorded as verified" + (
-        ", and is no longer suspect" if was_suspect else ""
+    return "all compared tables match, so the server is recorded as verified" + (
+        ", and is no longer suspected of having wrong rows" if was_suspect else ""
     )
 
 
@@ -302,7 +326,9 @@ def _drop_oldest_record(choice: SourceChoice) -> None:
     others = [each for each in choice.servers if each.identity not in kept]
     if not (unmarked := [each for each in others if not each.suspect]):
         raise TooManySuspectsError(
-            f"{len(choice.servers)} servers are on record already",
-            hint=f"if the oldest no longer exists: kingbus source reseeded {others[0].identity}",
+            f"the cluster already keeps records of {len(choice.servers)} database servers, and "
+            "none of the records can be dropped",
+            hint="if the oldest recorded server no longer exists, clear its record with: "
+            f"kingbus source reseeded {others[0].identity}",
         )
     choice.servers.remove(unmarked[0])

@@ -133,7 +133,11 @@ def alteration_of(statement: Statement) -> Alteration:
             return Alteration(doubt=UNREADABLE)
         return found if all(each == found for each in others) else Alteration(doubt=UNREADABLE)
     if statement.effect in {Effect.EMPTIES, Effect.ALTERS} and verb != "RENAME":
-        return Alteration(doubt="it may remove rows" if verb == "REPAIR" else "it removes all rows")
+        return Alteration(
+            doubt="REPAIR TABLE may remove rows"
+            if verb == "REPAIR"
+            else "the statement removes all rows of the table"
+        )
     return Alteration(
         adds_constraint="UNIQUE" in statement.options,
         changes_key=statement.object == "INDEX" and "`PRIMARY`" in statement.text.upper(),

@@ -327,13 +327,17 @@ class TableHistory:
         reason = "a temporary table had the same name"
         doubts += [each.doubt(reason) for each in steps if each.point in self._ambiguous]
         if not doubts and not life.name_at(until):
-            doubts.append(own[-1].doubt("it replaces the table"))
+            doubts.append(own[-1].doubt("the statement replaces the table with another table"))
         namesakes = []
         for step, rival in life.rivals:
             if not start <= step.point < until or life.name_at(until) == life.name_at(start):
                 continue
             if step is not rival.created and self._may_be_table_copy(rival, life, step.point):
-                doubts.append(step.doubt("a table that may be a copy of it took its name"))
+                doubts.append(
+                    step.doubt(
+                        "another table, which may be a copy of this table, took over its name"
+                    )
+                )
             name = rival.name_at(step.point + 1)
             if name and (name := self.name_at(name, step.point + 1, until)):
                 namesakes.append((step, name))
@@ -456,14 +460,20 @@ class TableHistory:
         """
         shadow, table = copy.name_at(swap.point), copy.name_at(swap.point + 1)
         if copy.created is None or not shadow or not table:
-            return f"the log does not show how {shadow} was created"
+            return f"the binlog does not show how the shadow table {shadow} was created"
         born = copy.created.point
         if trace_column_changes(life.between(born, swap.point)):
-            return "its columns changed while it was copied"
+            return "the table's columns changed while an online schema change was copying the table"
         if copy.model is not life and not self._has_same_initial_columns(life, copy, copy.created):
-            return f"{shadow} was not created like it"
+            return (
+                f"the shadow table {shadow} was not created with the same columns as the original "
+                "table"
+            )
         for name in _find_unclearly_copied_columns(copy.between(0, swap.point)):
-            return f"the log does not show what was copied into column {name}"
+            return (
+                "the binlog does not show which values the online schema change copied into "
+                f"column {name}"
+            )
         return ""
 
 

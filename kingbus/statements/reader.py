@@ -67,7 +67,9 @@ class RefusedStatementError(KingbusError):
 
 
 def unreadable() -> RefusedStatementError:
-    return RefusedStatementError("it has a statement whose tables kingbus cannot tell")
+    return RefusedStatementError(
+        "it has a SQL statement that kingbus cannot parse to tell which tables are affected"
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -389,7 +389,9 @@ class Appender:
         free = self._files.free_bytes(self._directory)
         if not self._next_ready:
             if not self._allocate_next_segment():
-                raise self._make_disk_full_error("no room for another segment")
+                raise self._make_disk_full_error(
+                    "there is no room for another segment file of the Raft log"
+                )
             free = self._files.free_bytes(self._directory)
         # One more segment file is already preallocated, so count only the further files that this
         # write needs. The estimate ignores space that stays unused at the end of a file.

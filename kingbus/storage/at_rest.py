@@ -183,7 +183,8 @@ class Keyring:
             return
         held = ", ".join(sorted(self._keys)) or "none"
         raise SealedLogError(
-            f"{what} is sealed with cluster key {key_id}, and this node has {held}"
+            f"{what} is sealed with cluster key {key_id} and cannot be decrypted; this node's "
+            f"keys are: {held}"
         )
 
     def cipher(self, key_id: str, segment_id: bytes) -> AESGCM:
@@ -311,7 +312,7 @@ def read_original_length(stored: Bytes) -> int:
     the size.
     """
     if len(stored) < LENGTH_BYTES:
-        raise ValueError("too short for its format")
+        raise ValueError("the stored entry is too short to contain its length field")
     return int(_LENGTH_STRUCT.unpack_from(stored)[0])
 
 
@@ -331,7 +332,10 @@ def decode_record_body(
     """
     length = read_original_length(stored)
     if flags & ~KNOWN_ENCODING_FLAGS:
-        raise ValueError(f"its format is unknown to this version ({flags:#x})")
+        raise ValueError(
+            f"the entry's compression or encryption flags ({flags:#x}) are unknown to this "
+            "kingbus version"
+        )
     rest = memoryview(stored)[LENGTH_BYTES:]
     if flags & SEALED:
         assert cipher is not None, "sealed"
@@ -339,13 +343,17 @@ def decode_record_body(
         try:
             rest = memoryview(cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], bound))
         except (InvalidTag, ValueError):
-            raise ValueError("it cannot be decrypted: it was modified or moved") from None
+            raise ValueError(
+                "the encrypted entry was modified or moved, so it cannot be decrypted"
+            ) from None
     if len(rest) < _CRC_STRUCT.size:
-        raise ValueError("too short for its format")
+        raise ValueError("the stored entry is too short to contain its checksum")
     crc, body = int(_CRC_STRUCT.unpack_from(rest)[0]), rest[_CRC_STRUCT.size :]
     data = decompress_zstd_frame(body, length) if flags & COMPRESSED else bytes(body)
     if len(data) != length or crc32(data) != crc:
-        raise ValueError("the checksum of the decoded data is wrong")
+        raise ValueError(
+            "the entry's length or checksum is wrong after decryption and decompression"
+        )
     return data, crc
 
 
@@ -357,7 +365,12 @@ def decompress_zstd_frame(frame: memoryview, length: int) -> bytes:
     """
     try:
         if zstandard.frame_content_size(frame) != length:
-            raise ValueError("its zstd frame has another length than recorded")
+            raise ValueError(
+                "the zstd-compressed data declares another length than recorded for it in the "
+                "Raft log"
+            )
         return zstd.decompress(frame)
     except zstandard.ZstdError as error:
-        raise ValueError(f"its zstd frame cannot be decompressed: {error}") from None
+        raise ValueError(
+            f"the zstd-compressed data in the Raft log cannot be decompressed: {error}"
+        ) from None

@@ -158,7 +158,7 @@ def read_block_entry_count(body: Bytes) -> int:
     """
     count = int.from_bytes(body[: _ENTRY_COUNT_STRUCT.size], "little")
     if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH_DTYPE.itemsize):
-        raise ValueError(f"it cannot have {count} entries")
+        raise ValueError(f"the block of Raft log entries has the impossible entry count {count}")
     return count
 
 
@@ -178,16 +178,21 @@ def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRan
     Raises ValueError with the reason if the body is not a valid block.
     """
     if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & SEALED) != (cipher is not None):
-        raise ValueError(f"the block's format differs from its segment's ({flags:#x})")
+        raise ValueError(
+            f"the block's compression and encryption flags ({flags:#x}) do not match its segment "
+            "file"
+        )
     rest = memoryview(body)[_ENTRY_COUNT_STRUCT.size :]
     if cipher is not None:
         nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
         try:
             rest = memoryview(cipher.decrypt(nonce, sealed, place.bound(flags)))
         except (InvalidTag, ValueError):
-            raise ValueError("it cannot be decrypted: it was modified or moved") from None
+            raise ValueError(
+                "the encrypted block was modified or moved, so it cannot be decrypted"
+            ) from None
     if len(rest) < _PART_SIZES_STRUCT.size:
-        raise ValueError("too short for its format")
+        raise ValueError("the block of Raft log entries is too short to contain its size fields")
     of_lengths, of_heads, width = _PART_SIZES_STRUCT.unpack_from(rest)
     heads_at = _PART_SIZES_STRUCT.size + of_lengths
     table = decompress_zstd_frame(
@@ -195,14 +200,19 @@ def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRan
     )
     lengths = np.frombuffer(table, _LENGTH_DTYPE).astype(np.int64).reshape(2, place.count)
     if lengths.sum() > BODY_BYTES_MAX:
-        raise ValueError("its entries are too long")
+        raise ValueError("the entry lengths in the block exceed the maximum size of a record")
     if width and not _heads_fit_table(width, lengths[0]):
-        raise ValueError(f"its table of entry heads cannot be {width} bytes wide")
+        raise ValueError(
+            f"the block's table of entry metadata has the invalid width of {width} bytes"
+        )
     tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
     if flags & COMPRESSED:
         tails = memoryview(decompress_zstd_frame(tails, tail_bytes))
     if len(tails) != tail_bytes:
-        raise ValueError("its data has another length than recorded")
+        raise ValueError(
+            "the payloads in the block have another length than recorded in the block's length "
+            "table"
+        )
     return Block(place, lengths, rest[heads_at : heads_at + of_heads], width, tails)
 
 

@@ -53,18 +53,26 @@ def read_block(
     """
     head = files.pread(fd, HEADER_BYTES, run.offset)
     if len(head) < HEADER_BYTES:
-        raise CorruptRecordError(path, run.offset, f"the file ends before entry {run.first}")
+        raise CorruptRecordError(
+            path, run.offset, f"the segment file ends before Raft log entry {run.first}"
+        )
     crc, _, body_crc, length, kind, entry_type, flags, first, term = RECORD_HEADER_STRUCT.unpack(
         head
     )
     if crc32(head[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
-        raise CorruptRecordError(path, run.offset, "the record's header does not verify")
+        raise CorruptRecordError(
+            path,
+            run.offset,
+            "the header of a block of Raft log entries has a wrong checksum or length",
+        )
     body = files.pread(fd, length, run.offset + HEADER_BYTES)
     what = f"the block of entries {run.first} to {run.stop - 1}"
     if len(body) != length or crc32(body) != body_crc:
         raise CorruptRecordError(path, run.offset, f"{what} does not verify")
     if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES) or first != run.first:
-        raise CorruptRecordError(path, run.offset, f"another record where {what} should be")
+        raise CorruptRecordError(
+            path, run.offset, f"the segment file has a different record where {what} should be"
+        )
     try:
         count = read_block_entry_count(body)
     except ValueError as error:

@@ -68,7 +68,8 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
         raise CorruptRecordError(
             segment.path,
             0,
-            "a packed segment is never the last, so the segment after it is missing",
+            "this file is a packed segment, which cannot be the newest of the Raft log, so the "
+            "segment after it is missing",
         )
     # Refuse a last segment that was copied from another node, because the Raft votes in that file
     # are not this node's.
@@ -76,7 +77,8 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
         raise CorruptRecordError(
             segment.path,
             0,
-            "a copied segment is never the last, so the segment after it is missing",
+            "this file was copied from another node and cannot be the newest of the Raft log, so "
+            "the segment after it is missing",
         )
     fd = files.open(segment.path)
     try:
@@ -114,11 +116,13 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
                 raise CorruptRecordError(
                     last[0].path,
                     replay.end,
-                    f"{replay.fault}; if nothing after it said that number {sequence} was purged, "
-                    "that segment is missing",
+                    f"{replay.fault}; also, segment file number {sequence} is missing, unless a "
+                    "record after the damage said that it was purged",
                 )
             raise CorruptRecordError(
-                segment.path, 0, f"the segment before it, number {sequence}, is missing"
+                segment.path,
+                0,
+                f"the previous segment file of the Raft log, number {sequence}, is missing",
             )
         segment = _load_segment(files, paths.pop(sequence))
         segments.append(segment)
@@ -160,21 +164,24 @@ def check_tail(
     synced = max(tail.synced, get_idle_synced_offset(segment, idle))
     if idle is not None and idle.position > segment.sequence:
         raise CorruptRecordError(
-            segment.path, replay.end, f"the segment after it, number {idle.position}, is missing"
+            segment.path,
+            replay.end,
+            "this is the newest Raft log file, but the segment after it, number "
+            f"{idle.position}, once existed and is missing",
         )
     if synced > replay.end:
         raise CorruptRecordError(
             segment.path,
             replay.end,
-            f"{reason}, although the log had been durable up to byte {synced}",
+            f"{reason}, although this Raft log file had been durable up to byte {synced}",
         )
     last_index = replay.index.last_index
     if replay.hard_state.commit > last_index or replay.log_start.index > last_index:
         raise CorruptRecordError(
             segment.path,
             replay.end,
-            f"the log ends at index {last_index}, but begins after {replay.log_start.index} "
-            f"and is committed up to {replay.hard_state.commit}",
+            f"Raft entries are missing: the log ends at index {last_index}, but begins after "
+            f"{replay.log_start.index} and is committed up to {replay.hard_state.commit}",
         )
     if replay.closed or not tail.bytes:
         return None

@@ -189,7 +189,10 @@ class Database:
                 or not self._ballast.release()
             ):
                 raise
-            _log.error("the disk is full: the reserved space was released to open the database")
+            _log.error(
+                "the disk is full: the ballast file (emergency space) was deleted so that the "
+                "database can be opened"
+            )
             return self._open_at_all()
 
     def _open_at_all(self) -> Rdict:
@@ -225,7 +228,10 @@ class Database:
         except Exception as error:
             if not is_disk_full_error(error) or self._ballast is None:
                 raise self._translate_error(operation, error) from error
-            _log.error("the disk is full: the reserved space was released for the database")
+            _log.error(
+                "the disk is full: the ballast file (emergency space) was deleted so that the "
+                "database can finish a write"
+            )
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
                 if self._closed:  # Another thread closed the database, so do not reopen it.

@@ -45,7 +45,8 @@ def translate_open_error(path: Path, error: Exception) -> StorageError:
     if is_disk_full_error(error):
         return NotEnoughSpaceError(
             f"the disk is full: the database {path} cannot be opened: {error}",
-            hint="free some space; a few MiB are enough to serve what the node already has",
+            hint="free some space on that disk; a few MiB are enough for the node to serve "
+            "the binlog that it already has",
         )
     if _LOCKED_BY_THIS_PROCESS in text or (
         _LOCK_FILE_MESSAGE in text and _LOCKED_BY_OTHER_PROCESS in text

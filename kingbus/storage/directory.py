@@ -91,7 +91,7 @@ class Identity:
             # Verify the checksum only if there is one, because earlier versions wrote the file
             # without a checksum.
             if "crc" in fields and fields.pop("crc") != _identity_checksum(fields):
-                raise ValueError("its checksum is wrong")
+                raise ValueError("the checksum in the node's identity file is wrong")
             return cls(
                 name=str(fields["name"]),
                 member_id=int(fields["member_id"], 16),
@@ -164,7 +164,7 @@ class DataDirectory:
             elif (path / RESTORING_FILE).exists():
                 raise StorageError(
                     f"the restore to {path} was not finished",
-                    hint="Repeat it: kingbus storage restore",
+                    hint="Run the restore again: kingbus storage restore",
                 )
             directory._identity = read_identity_file(path)
             directory._finish_copy()
@@ -221,7 +221,8 @@ class DataDirectory:
         except OSError as error:
             raise StorageError(
                 f"cannot finish installing the copy in {self.path}: {error}",
-                hint="check the disk and its free space, then try again",
+                hint="check the disk of the data directory and its free space, then run the "
+                "command again",
             ) from error
 
     def _begin_restore(self) -> None:
@@ -308,8 +309,8 @@ class DataDirectory:
         ):
             if expected is not None and expected != found:
                 raise WrongIdentityError(
-                    f"{self.path} belongs to the member with {what} {_format_id(found)}, "
-                    f"not {_format_id(expected)}"
+                    f"the data directory {self.path} belongs to the member with {what} "
+                    f"{_format_id(found)}, not {_format_id(expected)}"
                 )
 
     def write_file(self, name: str, data: bytes, *, mode: int = 0o640) -> None:
@@ -339,7 +340,8 @@ class DataDirectory:
             raise CorruptRecordError(path, 0, f"{text[:40]!r} is not a format version")
         if int(text) > FORMAT_VERSION:
             raise NewerFormatError(
-                f"{self.path} has format {int(text)}; this version knows up to {FORMAT_VERSION}"
+                f"the data directory {self.path} has format version {int(text)}; this version "
+                f"knows up to format version {FORMAT_VERSION}"
             )
 
 
@@ -352,7 +354,7 @@ def check_empty_for_restore(path: Path) -> None:
     is_unfinished = {FORMAT_FILE, RESTORING_FILE} <= found
     if not is_unfinished and found - UNUSED_DIRECTORY_FILE_NAMES:
         raise StorageError(
-            f"{path} is not empty: it has "
+            f"the directory to restore to, {path}, is not empty: it has "
             f"{', '.join(sorted(found - UNUSED_DIRECTORY_FILE_NAMES)[:3])}",
             hint="Nothing was changed. Restore to a new directory, or move the files elsewhere.",
         )

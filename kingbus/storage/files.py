@@ -311,7 +311,9 @@ def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int
                 break
         written = files.pwritev(fd, waiting[at:end], offset)
         if written <= 0:
-            raise OSError(errno.EIO, "no byte was written")
+            raise OSError(
+                errno.EIO, "the write system call reported that no byte was written to the file"
+            )
         offset += written
         while at < end and written >= len(waiting[at]):
             written -= len(waiting[at])

@@ -49,7 +49,10 @@ def repair_segment(
                     # damage may be delaying a purge.
                     store.reserve_temporary_space(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
-                        raise NoRoomError("the disk has no room for a copy of the segment")
+                        raise NoRoomError(
+                            "the disk has no room for a repaired copy of the damaged Raft log "
+                            "segment"
+                        )
                     repair.rewrite(install)
             finally:
                 store.reserve_temporary_space(0, to="repair")

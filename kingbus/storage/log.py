@@ -164,8 +164,8 @@ class LogStore(StoredEntries):
         """
         if reserve_bytes < 2 * segment_bytes:
             raise StorageError(
-                f"a reserve of {format_size(reserve_bytes)} is less than two segments of "
-                f"{format_size(segment_bytes)}",
+                f"the Raft log's disk space (reserve-data-size) of {format_size(reserve_bytes)} "
+                f"is less than two segments of {format_size(segment_bytes)}",
                 hint="make reserve-data-size larger or segment-size smaller",
             )
         files = files or LocalFileSystem()
@@ -299,7 +299,9 @@ class LogStore(StoredEntries):
         except (StorageError, AssertionError):
             # Refuse all later writes, because part of this write may already be in the file and in
             # the writer's state.
-            self._failed = FatalStorageError("an earlier write of the log was refused")
+            self._failed = FatalStorageError(
+                "the Raft log accepts no more writes, because an earlier write failed partway"
+            )
             raise
         self._unpublished = (write, change)
 

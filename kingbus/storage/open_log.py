@@ -180,7 +180,13 @@ class LogOpener:
             if not held:
                 raise NotEnoughSpaceError(problem)
             # Open the log anyway, so that the node can serve the stored entries.
-            return [Problem(code=OTHER, text=problem, action="free space, and restart the member")]
+            return [
+                Problem(
+                    code=OTHER,
+                    text=problem,
+                    action="free space on the disk of the data directory, and restart this node",
+                )
+            ]
         if held + free < self.reserve_bytes:
             problem = (
                 f"{directory} holds {format_size(held)} and the file system has "

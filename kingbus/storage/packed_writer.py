@@ -114,7 +114,10 @@ class PackedWriter:
         except ValueError:
             found = []
         if len(body) > BODY_BYTES_MAX or found != [entry.data for entry in entries]:
-            raise StorageError(f"the packed block at entry {place.first} cannot be read back")
+            raise StorageError(
+                "while compacting a Raft log segment, the block that begins at entry "
+                f"{place.first} cannot be read back"
+            )
         self._put(place, body, flags)
         entries.clear()
         self._waiting_bytes = 0

@@ -145,7 +145,7 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
         except StorageError:
             if header := try_correct_header(files, fd):
                 _write_durably(files, fd, header, 0)
-                yield RepairResult(path=path, what="its header was restored")
+                yield RepairResult(path=path, what="the segment file's damaged header was restored")
         finally:
             files.close(fd)
 
@@ -203,7 +203,7 @@ class SegmentRepair:
         header = segment.header.pack()[0]
         if files.pread(fd, len(header), 0) != header:
             _write_durably(files, fd, header, 0)
-            self._record_repair("its damaged header was restored")
+            self._record_repair("the segment file's damaged header was restored")
         while True:
             for _ in replay.steps():
                 pause()
@@ -218,11 +218,15 @@ class SegmentRepair:
             what, record, taken = found
             _write_durably(files, fd, record, replay.end)
             self._taken += taken
-            self._record_repair(f"{what} was restored, damaged at byte {replay.end}")
+            self._record_repair(
+                f"{what} was restored in the segment file, which was damaged at byte {replay.end}"
+            )
             replay.resume()
         if self._footer != (replay.index, replay.end):
             _write_footer(files, fd, replay.index, replay.end, replay.previous)
-            self._record_repair("the index at its end was written again")
+            self._record_repair(
+                "the index of entry offsets at the end of the segment file was rebuilt"
+            )
         return True
 
     def _fetch_damaged_entries(self) -> list[Entry]:
@@ -264,7 +268,10 @@ class SegmentRepair:
             files.close(fd)
         files.sync_directory(path.parent)
         fault = self._replay.fault or "it is truncated"
-        self._record_repair(f"written again, damaged at byte {self._replay.end}: {fault}")
+        self._record_repair(
+            "the segment file was written again, because it was damaged at byte "
+            f"{self._replay.end}: {fault}"
+        )
 
     def _record_repair(self, what: str) -> None:
         self.done = RepairResult(path=self._segment.path, what=what, entries=self._taken)
@@ -324,7 +331,8 @@ class SegmentRepair:
             put(entry, body, flags)
         if at != end:
             raise self._make_cannot_repair_error(
-                f"the rebuilt segment ends at byte {at}, not at byte {end}"
+                f"the rebuilt Raft log segment ends at byte {at}, but the next segment's header "
+                f"expects it to end at byte {end}"
             )
         self._check_terms(index)
         _write_footer(files, fd, index, end, previous)
@@ -360,15 +368,17 @@ class SegmentRepair:
         while lo < hi:
             entries = self._source.fetch(lo, min(hi, lo + ENTRIES_PER_FETCH))[: hi - lo]
             if not entries or any(each.index != at for at, each in enumerate(entries, lo)):
-                raise self._make_cannot_repair_error(f"the peer did not send entry {lo}")
+                raise self._make_cannot_repair_error(
+                    f"the Raft log cannot be repaired, because the peer did not send entry {lo}"
+                )
             yield from map(self._check_entry_term, entries)
             lo += len(entries)
 
     def _check_entry_term(self, entry: Entry) -> Entry:
         if self._index is not None and entry.term != self._index.term(entry.index):
             raise self._make_cannot_repair_error(
-                f"entry {entry.index} has term {entry.term} at the peer, but had term"
-                f" {self._index.term(entry.index)} here"
+                f"Raft log entry {entry.index} has term {entry.term} on the other node, but had "
+                f"term {self._index.term(entry.index)} on this node"
             )
         return entry
 
@@ -376,7 +386,8 @@ class SegmentRepair:
         terms = [self._segment.header.previous_term, *index.terms]
         if terms != sorted(terms) or terms[-1] != self._after.previous_term:
             raise self._make_cannot_repair_error(
-                "the peer has another log: its terms do not fit this segment"
+                "the other node has a different Raft log: the terms of its entries do not fit "
+                "this segment file"
             )
 
     def _make_cannot_repair_error(self, what: str) -> CannotRepairError:
@@ -524,7 +535,10 @@ class _DamagedRecordRebuilder:
             return found
         fault = self._replay.fault or "zeros where a record should be"
         raise CannotRepairError(
-            self._segment.path, self._at, f"{fault}; the original data cannot be proven"
+            self._segment.path,
+            self._at,
+            f"{fault}; the record cannot be repaired, because no rebuilt version matches the "
+            "surviving checksums",
         )
 
     def rebuild_in_closed_segment(
@@ -625,7 +639,7 @@ class _DamagedRecordRebuilder:
                     return
                 start = replace(known, index=index, term=term)
                 record, crc = pack_record(RecordKind.LOG_START, start.pack(), self._previous)
-                yield "the start of the log", record, crc, 0
+                yield "the record of the start of the Raft log", record, crc, 0
 
     def _oldest_segment(self) -> tuple[SegmentHeader, int]:
         """Return the oldest segment's header, and the exclusive upper bound for the log's start

@@ -153,7 +153,11 @@ class SegmentScanner:
         while not self._stopped:
             if limit - at < HEADER_BYTES:
                 if start + limit >= self._size:
-                    self._stop_scan("" if not any(view[at:]) else "the file ends inside a record")
+                    self._stop_scan(
+                        ""
+                        if not any(view[at:])
+                        else "the segment file ends in the middle of a record"
+                    )
                 break
             (
                 crc,
@@ -169,21 +173,28 @@ class SegmentScanner:
             header = block[at + CRC_BYTES : at + HEADER_BYTES]
             if crc32(header) != crc:
                 zeros = not crc and not any(header)
-                self._stop_scan("" if zeros else "the record's header does not verify")
+                self._stop_scan(
+                    "" if zeros else "the checksum of a Raft log record's header is wrong"
+                )
                 break
             if previous != self.previous:
-                self._stop_scan("an older record, which does not follow the previous one")
+                self._stop_scan(
+                    "the segment file has an older record here, whose checksum does not link to "
+                    "the previous one"
+                )
                 break
             stop = at + HEADER_BYTES + length
             if length > BODY_BYTES_MAX or start + stop > self._size:
-                self._stop_scan(f"a record with the invalid length {length}")
+                self._stop_scan(f"a Raft log record has the invalid length of {length} bytes")
                 break
             if stop > limit:
                 self._need = HEADER_BYTES + length
                 break
             body = view[at + HEADER_BYTES : stop]
             if crc32(body) != body_crc:
-                self._stop_scan("the record's body does not verify")
+                self._stop_scan(
+                    "the record's body does not verify against its checksum in the Raft log"
+                )
                 break
             if is_packed and kind != RecordKind.INDEX:
                 if not self._scan_block_record(
@@ -211,9 +222,15 @@ class SegmentScanner:
         try:
             count = read_block_entry_count(body)
             if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES):
-                raise ValueError(f"it is of kind {kind} and type {entry_type}")
+                raise ValueError(
+                    f"the record has kind {kind} and entry type {entry_type}, which is not a "
+                    "valid block of entries"
+                )
             if first != last + 1 or term < self._last_term:
-                raise ValueError(f"it cannot follow entry {last} of term {self._last_term}")
+                raise ValueError(
+                    f"the block's first index or term cannot follow Raft log entry {last} of term "
+                    f"{self._last_term}"
+                )
             if keys is not None and key_id and key_id not in keys:
                 self.unopened += count
             elif keys is not None:
@@ -223,7 +240,7 @@ class SegmentScanner:
                 )
                 decode_block(body, flags, cipher, place).data(first, first)
         except ValueError as error:
-            self._stop_scan(f"the block of entry {first}: {error}")
+            self._stop_scan(f"the block that begins at Raft log entry {first} is invalid: {error}")
             return False
         self.index.add_block(first, count, term, offset)
         self._last_term = term
@@ -238,7 +255,10 @@ class SegmentScanner:
         """
         key_id, cipher = self._header.key_id, None
         if flags & ~KNOWN_ENCODING_FLAGS or (flags & SEALED and not key_id):
-            self._stop_scan(f"an entry in the unknown format {flags:#x}")
+            self._stop_scan(
+                f"a Raft log entry is stored in the unknown format {flags:#x} (compression and "
+                "encryption flags)"
+            )
             return False
         if self._keys is None:
             return True
@@ -263,11 +283,12 @@ class SegmentScanner:
             before = self._last_term
         if not self._header.first_index <= index <= last + 1 or term < before:
             self._stop_scan(
-                f"entry {index} of term {term} cannot follow entry {last} of term {self._last_term}"
+                f"Raft log entry {index} of term {term} cannot follow entry {last} of term "
+                f"{self._last_term}"
             )
             return False
         if entry_type >= len(ENTRY_TYPES):
-            self._stop_scan(f"an entry of unknown type {entry_type}")
+            self._stop_scan(f"a Raft log entry has the unknown type {entry_type}")
             return False
         self.index.add(index, term, offset)
         self._last_term = term
@@ -281,7 +302,9 @@ class SegmentScanner:
             if kind == SYNC_MARK_RECORD_KIND:
                 segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
-                    self._stop_scan("a sync mark of another segment or offset")
+                    self._stop_scan(
+                        "a sync mark in the Raft log belongs to another segment file or offset"
+                    )
                     return False
                 self.synced = max(self.synced, synced)
             elif kind == HARD_STATE_RECORD_KIND:
@@ -295,10 +318,10 @@ class SegmentScanner:
                 self._stop_scan("")
                 return False
             else:
-                self._stop_scan(f"a record of unknown kind {kind}")
+                self._stop_scan(f"a Raft log record has the unknown kind {kind}")
                 return False
         except (struct.error, DecodeError, ValueError) as error:
-            self._stop_scan(f"an invalid record of kind {kind}: {error}")
+            self._stop_scan(f"a Raft log record of kind {kind} cannot be decoded: {error}")
             return False
         return True
 
@@ -446,19 +469,25 @@ class EntryReader:
                 at = 0
                 block = self._files.pread(fd, ENTRY_READ_BYTES, offset)
                 if len(block) < HEADER_BYTES:
-                    raise CorruptRecordError(path, offset, f"the file ends before entry {expected}")
+                    raise CorruptRecordError(
+                        path, offset, f"the segment file ends before Raft log entry {expected}"
+                    )
             crc, _, body_crc, length, kind, entry_type, flags, index, term = (
                 RECORD_HEADER_STRUCT.unpack_from(block, at)
             )
             if crc32(block[at + CRC_BYTES : at + HEADER_BYTES]) != crc:
-                raise CorruptRecordError(path, offset + at, "the record's header does not verify")
+                raise CorruptRecordError(
+                    path, offset + at, "the checksum of a Raft log record's header is wrong"
+                )
             start = at + HEADER_BYTES
             if kind != RecordKind.ENTRY:
                 at = start + length
                 continue
             if index != expected or entry_type >= len(ENTRY_TYPES):
                 raise CorruptRecordError(
-                    path, offset + at, f"entry {index} where entry {expected} should be"
+                    path,
+                    offset + at,
+                    f"the segment file has Raft log entry {index} where entry {expected} should be",
                 )
             expected += 1
             if index < lo:
@@ -475,7 +504,10 @@ class EntryReader:
                 data = self._files.pread(fd, length, offset + start)
             if len(data) != length or crc32(data) != body_crc:
                 raise CorruptRecordError(
-                    path, offset + at, f"the body of entry {index} does not verify"
+                    path,
+                    offset + at,
+                    f"the body of entry {index} does not verify against its checksum in the "
+                    "Raft log",
                 )
             if flags:
                 place = (header, path, offset + at)

@@ -37,7 +37,9 @@ def _check_log_block(path: Path, begin: int, block: bytes) -> None:
         _, length, kind = _RECORD_HEADER_STRUCT.unpack_from(block, at)
         if kind in _RECYCLED_RECORD_TYPES:
             raise CorruptRecordError(
-                path, begin + at, f"a record of kind {kind}, which this database does not use"
+                path,
+                begin + at,
+                f"RocksDB's log file has a record of kind {kind}, which this database never writes",
             )
         if not kind:
             # Stop at a record type of zero, which is either unwritten space or damage that

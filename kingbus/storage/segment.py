@@ -208,14 +208,15 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     is_copied, version = version & _COPIED_SEGMENT_FLAG, version & ~_COPIED_SEGMENT_FLAG
     if version > PACKED_FORMAT_VERSION:
         raise NewerFormatError(
-            f"{path} has format {version}; this version knows up to {PACKED_FORMAT_VERSION}"
+            f"the Raft log segment {path} has format version {version}; this version knows up to "
+            f"format version {PACKED_FORMAT_VERSION}"
         )
     summed = _HEADER_BYTES.get(version, SEGMENT_HEADER_BYTES) - _CRC_STRUCT.size
     if (
         len(data) < summed + _CRC_STRUCT.size
         or crc32(data[:summed]) != _CRC_STRUCT.unpack_from(data, summed)[0]
     ):
-        raise CorruptRecordError(path, 0, "the segment's header does not verify")
+        raise CorruptRecordError(path, 0, "the checksum of the segment file's header is wrong")
     key_id: bytes = (
         _KEY_ID_STRUCT.unpack_from(data, _SEGMENT_HEADER_STRUCT.size)[0]
         if version > FORMAT_VERSION
@@ -242,7 +243,10 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     )
     if path.name != segment_name(sequence, first_index):
         raise CorruptRecordError(
-            path, 0, f"it has the header of {segment_name(sequence, first_index)}"
+            path,
+            0,
+            "the segment file's name does not match its content: it has the header of "
+            f"{segment_name(sequence, first_index)}",
         )
     return header
 

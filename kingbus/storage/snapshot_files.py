@@ -72,7 +72,7 @@ def unpack_snapshot(snapshot: Snapshot) -> tuple[Members, bytes]:
         data.ParseFromString(snapshot.data)
     except DecodeError:
         raise UnreadableSnapshotError(
-            f"the snapshot of index {snapshot.index} does not decode"
+            f"the Raft snapshot at log index {snapshot.index} does not decode as a protobuf message"
         ) from None
     if data.version != SNAPSHOT_VERSION:
         raise UnreadableSnapshotError(

@@ -68,18 +68,27 @@ class StoredEntry:
             if kind == RecordKind.ENTRY:
                 if index != expected:
                     raise CorruptRecordError(
-                        self.path, offset, f"entry {index} where entry {expected} should be"
+                        self.path,
+                        offset,
+                        f"the segment file has Raft log entry {index} where entry {expected} "
+                        "should be",
                     )
                 if index == self.index:
                     if flags:
                         raise CorruptRecordError(
-                            self.path, offset, f"entry {index} is compressed or sealed"
+                            self.path,
+                            offset,
+                            f"Raft log entry {index} is compressed or sealed (encrypted), "
+                            "although its segment file should hold only plain entries",
                         )
                     return offset + HEADER_BYTES, length
                 expected += 1
             offset += HEADER_BYTES + length
         raise CorruptRecordError(
-            self.path, self.offset, f"entry {self.index} is not near entry {self.first}"
+            self.path,
+            self.offset,
+            f"Raft log entry {self.index} was not found after entry {self.first}, where the "
+            "segment's index says it is",
         )
 
     def _read_record_header(
@@ -88,12 +97,19 @@ class StoredEntry:
         read = self.files.pread if may_block else self.files.pread_if_cached
         header = read(fd, HEADER_BYTES, offset)
         if header is None:
-            raise BlockingIOError(f"{self.path} is not in memory")
+            raise BlockingIOError(
+                f"the needed part of {self.path} is not in memory (the page cache), so reading it "
+                "would block"
+            )
         if len(header) < HEADER_BYTES:
             raise CorruptRecordError(
-                self.path, offset, f"it ends where entry {self.index} should be"
+                self.path,
+                offset,
+                f"the segment file ends where Raft log entry {self.index} should be",
             )
         crc, _, _, length, kind, _, flags, index, _ = RECORD_HEADER_STRUCT.unpack(header)
         if crc32(header[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
-            raise CorruptRecordError(self.path, offset, "the record's header does not verify")
+            raise CorruptRecordError(
+                self.path, offset, "the checksum or length in a Raft log record's header is wrong"
+            )
         return int(kind), int(flags), int(index), int(length)

@@ -137,6 +137,9 @@ def _check_segment_end(
         last >= segment.first_index and replay.index.term(last) != after.header.previous_term
     ):
         raise CorruptRecordError(
-            path, replay.end, f"entry {last} is not the predecessor of the next segment"
+            path,
+            replay.end,
+            f"Raft log entry {last} is missing from this file, or has another term than the "
+            "next segment expects",
         )
     return 0

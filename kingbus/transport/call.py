@@ -121,7 +121,10 @@ async def greet(
         frame = await receive_one(connection, FrameBuffer(HELLO_LIMITS))
     reply = parse_body(peer_pb2.HelloReply(), frame.body)
     if frame.type is not FrameType.HELLO_REPLY:
-        raise FrameError(f"{frame.type.name} was received instead of a reply to the hello")
+        raise FrameError(
+            f"the peer sent a {frame.type.name} frame instead of a reply to the hello that opens "
+            "the connection"
+        )
     # Check that the peer's certificate names the intended cluster member only after the handshake
     # message was sent. A node that was dialled by mistake can then log who connected.
     problem = connection.doubt(hello, reply) if connection.doubt is not None else ""
@@ -139,12 +142,18 @@ async def ask(
 ) -> CallReply:
     """Send one request on a peer connection whose handshake is complete, and return the reply."""
     if len(body) > BODY_BYTES_MAX:
-        return CallReply(status=413, message=f"the body of {len(body)} bytes exceeds 1 MiB")
+        return CallReply(
+            status=413,
+            message=f"the body of the request to the peer has {len(body)} bytes, which exceeds 1 "
+            "MiB",
+        )
     question = encode_frame(FrameType.CALL, peer_pb2.Call(method=method, body=body))
     await connection.send([question], stall_seconds=timeout_seconds)
     frame = await receive_one(connection, FrameBuffer(CALL_LIMITS))
     if frame.type is not FrameType.CALL_REPLY:
-        raise FrameError(f"{frame.type.name} was received instead of a reply")
+        raise FrameError(
+            f"the peer sent a {frame.type.name} frame instead of a reply to the request"
+        )
     reply = parse_body(peer_pb2.CallReply(), frame.body)
     return CallReply(status=reply.status, message=reply.message, body=reply.body)
 
@@ -154,11 +163,13 @@ async def receive_one(connection: Connection, buffer: FrameBuffer) -> Frame:
     while True:
         count = await connection.receive_into(buffer.space())
         if count == 0 and buffer.pending_bytes:
-            raise FrameError("the connection ended inside a frame")
+            raise FrameError(
+                "the connection ended while a frame from the peer was only partly received"
+            )
         if count == 0:
-            raise ConnectionEndedError("the connection was closed")
+            raise ConnectionEndedError("the connection was closed by the peer")
         frames = buffer.received(count)
         if frames:
             if len(frames) > 1 or buffer.pending_bytes:
-                raise FrameError("more than one frame was received")
+                raise FrameError("the peer sent more than one frame where exactly one was expected")
             return frames[0]

@@ -179,7 +179,12 @@ class FrameBuffer:
             return None
         length, number, checksum = _FRAME_HEADER_STRUCT.unpack_from(self._data, self._start)
         if number not in self.limits:
-            raise FrameError(self._describe_unexpected(f"frame type {number} is not expected here"))
+            raise FrameError(
+                self._describe_unexpected(
+                    f"the peer sent a frame of type {number}, which is not expected on this "
+                    "connection"
+                )
+            )
         kind = _FRAME_TYPES_BY_NUMBER[number]
         limit = self.limits[kind]
         if length > limit:
@@ -200,7 +205,11 @@ class FrameBuffer:
         # A client of another protocol may send less than a header and wait: refuse it immediately.
         if pending > 4 and self._data[self._start + 4] not in _FRAME_TYPES_BY_NUMBER:
             number = self._data[self._start + 4]
-            raise FrameError(self._describe_unexpected(f"frame type {number} is unknown"))
+            raise FrameError(
+                self._describe_unexpected(
+                    f"frame type {number} is unknown in the protocol between kingbus nodes"
+                )
+            )
 
     def _describe_unexpected(self, text: str) -> str:
         first = bytes(self._data[self._start : min(self._end, self._start + 8)])
@@ -218,7 +227,9 @@ def frame_checksum(kind: FrameType, body: Buffer) -> int:
     if kind is not FrameType.MESSAGE:
         return crc32(body, checksum)
     if length < _LENGTH_STRUCT.size:
-        raise FrameError(f"MESSAGE frame of {length} bytes has no header")
+        raise FrameError(
+            f"the peer's MESSAGE frame of {length} bytes has no header for its Raft message"
+        )
     end = _LENGTH_STRUCT.size + _LENGTH_STRUCT.unpack_from(body)[0]
     return crc32(memoryview(body)[:end], checksum)
 
@@ -235,7 +246,10 @@ def parse_body(into: P, body: Buffer) -> P:
     try:
         into.ParseFromString(bytes(body))
     except ProtobufDecodeError:
-        raise FrameError(f"{type(into).__name__} of {len(body)} bytes does not decode") from None
+        raise FrameError(
+            f"the peer's {type(into).__name__} message of {len(body)} bytes does not decode as "
+            "protobuf"
+        ) from None
     return into
 
 
@@ -286,12 +300,17 @@ def decode_message(body: memoryview) -> Message:
     """
     head_end = _LENGTH_STRUCT.size + _LENGTH_STRUCT.unpack_from(body)[0]
     if head_end > body.nbytes:
-        raise FrameError(f"message header of {head_end} bytes in a body of {len(body)}")
+        raise FrameError(
+            f"the peer's Raft message announces a header of {head_end} bytes, but its frame has "
+            f"only {len(body)} bytes"
+        )
     header = parse_body(raft_pb2.Message(), body[_LENGTH_STRUCT.size : head_end])
     try:
         kind = _MESSAGE_TYPES[header.type]
     except KeyError:
-        raise FrameError(f"message type {header.type} is unknown") from None
+        raise FrameError(
+            f"the peer sent a Raft message whose type {header.type} is unknown"
+        ) from None
     if kind in LOCAL_MESSAGES or kind is MessageType.FORGET_LEADER:
         raise FrameError(f"{kind} never comes from a peer")
     if header.entries and kind is not MessageType.APP:
@@ -378,10 +397,16 @@ def _decode_entries(header: raft_pb2.Message, payload: memoryview) -> list[Entry
             raise FrameError(f"entry {described.index} instead of {index}")
         end = position + described.length
         if end > size:
-            raise FrameError(f"entry {index} of {described.length} bytes goes past the frame")
+            raise FrameError(
+                f"Raft log entry {index} of {described.length} bytes goes past the frame in which "
+                "the peer sent it"
+            )
         data = bytes(payload[position:end])
         if crc32(data) != described.checksum:
-            raise FrameError(f"entry {index} of {described.length} bytes: checksum mismatch")
+            raise FrameError(
+                f"the peer sent Raft log entry {index} of {described.length} bytes with a "
+                "checksum mismatch"
+            )
         try:
             kind = _ENTRY_TYPES[described.type]
         except KeyError:
@@ -389,7 +414,9 @@ def _decode_entries(header: raft_pb2.Message, payload: memoryview) -> list[Entry
         entries.append(Entry(described.term, index, kind, data, described.checksum))
         position = end
     if position != size:
-        raise FrameError(f"{size - position} bytes follow the last entry")
+        raise FrameError(
+            f"{size - position} surplus bytes follow the last entry in the peer's Raft message"
+        )
     return entries
 
 

@@ -175,7 +175,9 @@ async def dial(
     """
     address = PeerAddress.parse(url)
     if address.scheme == "https" and ssl_context is None:
-        raise PeerUnreachableError(f"{url}: no TLS is configured between peers")
+        raise PeerUnreachableError(
+            f"{url}: this peer URL requires TLS, but no TLS is configured between peers"
+        )
     what = "connection"
     try:
         with trio.fail_after(timeout_seconds):

@@ -99,7 +99,8 @@ def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster) -> Verdict
     if hello.protocol != PROTOCOL:
         return Verdict(
             code=Refusal.VERSION,
-            reason=f"protocol {hello.protocol} of version {hello.version!r} instead of {PROTOCOL}",
+            reason=f"the connecting node (kingbus {hello.version!r}) uses peer protocol "
+            f"{hello.protocol} instead of {PROTOCOL}",
         )
     try:
         lane = Lane(hello.lane)
@@ -134,7 +135,8 @@ def _check_hello_sender(hello: peer_pb2.Hello, lane: Lane, cluster: Cluster) -> 
     if not urls:
         return Verdict(
             code=Refusal.UNKNOWN,
-            reason=f"member {hello.sender:x} is not known here yet and sent no usable address",
+            reason=f"the connecting member {hello.sender:x} is not known to this node yet, "
+            "and sent no usable peer URL",
         )
     return Verdict(lane=lane, is_member=True, is_remote=True, peer_urls=urls)
 

@@ -82,7 +82,10 @@ class LaneReceiver:
                     count, self._undecoded = self._undecoded, 0
                 elif not (count := await self._connection.receive_into(buffer.space())):
                     if buffer.pending_bytes:
-                        raise FrameError("the connection ended inside a frame")
+                        raise FrameError(
+                            "the connection ended while a frame from the peer was only partly "
+                            "received"
+                        )
                     return
                 if count and not await self._handle_received_frames(count):
                     continue

@@ -347,7 +347,10 @@ class LaneSender:
                 reply = parse_body(peer_pb2.ProbeReply(), frame.body)
                 sent = probes.sent.pop(reply.number, None)
                 if sent is None:
-                    raise FrameError(f"reply to unknown probe {reply.number}")
+                    raise FrameError(
+                        f"the peer answered the unknown probe {reply.number}, which this node did "
+                        "not send"
+                    )
                 self._peer.measured(self._lane, reply, trio.current_time() - sent)
 
     async def _pause_before_redial(self, longest: float) -> None:

@@ -95,11 +95,13 @@ def judge_identity(
     or None for a certificate that names no member, such as a client's certificate.
     """
     if identity is None or identity.role != MEMBER_ROLE:
-        return _refusal_verdict("its certificate is not a member's")
+        return _refusal_verdict(
+            "the connecting node's TLS certificate is not a member's certificate"
+        )
     if cluster.cluster_id and identity.cluster_id != cluster.cluster_id:
         return _refusal_verdict(
-            f"its certificate is of cluster {identity.cluster_id:x},"
-            f" this is a member of {cluster.cluster_id:x}"
+            f"the connecting node's TLS certificate is of cluster {identity.cluster_id:x}, but "
+            f"this is a member of {cluster.cluster_id:x}"
         )
     if identity.member_id in cluster.removed:
         return Verdict(
@@ -108,7 +110,8 @@ def judge_identity(
         )
     if verdict.is_member and hello.sender != identity.member_id:
         return _refusal_verdict(
-            f"its certificate is of member {identity.member_id:x}, not of {hello.sender:x}"
+            f"the connecting node's TLS certificate is of member {identity.member_id:x}, but the "
+            f"node claims to be {hello.sender:x}"
         )
     return verdict
 
@@ -129,7 +132,7 @@ def judge_unproven(
     """
     if not is_encrypted:
         return _refusal_verdict(
-            "this cluster uses TLS between its members, and the connection is plain",
+            "this cluster uses TLS between its members, but the peer connected without TLS",
             code=Refusal.PLAIN,
         )
     if verdict.lane is Lane.CALL and not verdict.is_member:
@@ -147,11 +150,17 @@ def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
     matches any member.
     """
     if identity is None or identity.role != MEMBER_ROLE:
-        return "the certificate there is not a member's"
+        return "the TLS certificate of the server at that peer URL is not a member's certificate"
     if hello.cluster_id and identity.cluster_id != hello.cluster_id:
-        return f"a member of cluster {identity.cluster_id:x} answers there"
+        return (
+            f"a member of cluster {identity.cluster_id:x} answers there, so the peer URL leads to "
+            "another cluster"
+        )
     if hello.receiver and identity.member_id != hello.receiver:
-        return f"member {identity.member_id:x} answers there, not {hello.receiver:x}"
+        return (
+            f"the peer URL leads to the wrong node: member {identity.member_id:x} answers there, "
+            f"not {hello.receiver:x}"
+        )
     return ""
 
 

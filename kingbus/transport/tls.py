@@ -379,7 +379,7 @@ def explained(error: ssl.SSLError) -> str:
     """Describe a TLS error for this node's log."""
     if isinstance(error, ssl.SSLCertVerificationError):
         doubt = _VERIFY_ERROR_EXPLANATIONS.get(error.verify_code, error.verify_message)
-        return f"the certificate of the other side is refused: {doubt}"
+        return f"the TLS certificate of the other side is refused by this node: {doubt}"
     reason = error.reason or ""
     if reason in _ALERT_EXPLANATIONS:
         return f"this member's certificate is refused: {_ALERT_EXPLANATIONS[reason]}"

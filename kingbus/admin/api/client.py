@@ -210,7 +210,11 @@ class AdminClient(RouteMethods):
                 is_slow = isinstance(error, httpx.TimeoutException)
                 raise NoReplyError(
                     f"admin API {self.url}: "
-                    + ("no reply in time" if is_slow else "the reply was interrupted"),
+                    + (
+                        "the node accepted the connection but sent no reply in time"
+                        if is_slow
+                        else "the connection to the node broke, so the reply was interrupted"
+                    ),
                     hint="" if method == "GET" else _UNKNOWN_OUTCOME_HINT,
                     was_sent=True,
                     is_slow=is_slow,

@@ -66,20 +66,23 @@ def explained(error: BaseException, tls: ClientTls) -> tuple[str, str] | None:
     if isinstance(cause, ssl.SSLCertVerificationError):
         return _explain_verification_error(cause, tls)
     if isinstance(cause, ssl.SSLEOFError):
-        return "it closed the connection during the TLS handshake", ""
+        return "the server closed the connection during the TLS handshake", ""
     if cause is None or not cause.reason:
         return None
     reason = cause.reason
     if reason in {"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG"}:
-        return "it does not speak TLS", "write http:// instead of https://"
+        return "the server does not speak TLS on this port", "write http:// instead of https://"
     # This matches OpenSSL's reasons UNSUPPORTED_PROTOCOL and TLSV1_ALERT_PROTOCOL_VERSION.
     if "PROTOCOL" in reason:
-        return "it supports only TLS 1.1 or older", ""
+        return "the server cannot be used, because it supports only TLS 1.1 or older", ""
     if "CERTIFICATE_REQUIRED" in reason or (reason.endswith("HANDSHAKE_FAILURE") and not tls.key):
         return "it requires a client certificate", "--cert and --key, or KINGBUS_CERT, KINGBUS_KEY"
     if "UNKNOWN_CA" in reason or "CERTIFICATE" in reason:
         words = reason.partition("ALERT_")[2].replace("_", " ").lower()
-        return f"it refuses the client certificate: {words}", _CERTIFICATE_HINT
+        return (
+            f"the server was reached, but it refuses the client certificate: {words}",
+            _CERTIFICATE_HINT,
+        )
     return reason.replace("_", " ").lower(), ""
 
 
@@ -88,15 +91,30 @@ def _explain_verification_error(
 ) -> tuple[str, str]:
     if error.verify_code in _X509_UNKNOWN_ISSUER_CODES:
         known = f"by {tls.origin}" if tls.origin else "by an authority that this system trusts"
-        return f"its certificate is not signed {known}", LOGIN_HINT
+        return (
+            f"the server is not trusted, because its certificate is not signed {known}",
+            LOGIN_HINT,
+        )
     if error.verify_code == _X509_EXPIRED_CODE:
-        return "its certificate has expired", "check this machine's clock"
+        return (
+            "the server is not trusted, because its certificate has expired",
+            "check this machine's clock",
+        )
     if error.verify_code == _X509_NOT_YET_VALID_CODE:
-        return "its certificate is not valid yet", "check this machine's clock"
+        return (
+            "the server is not trusted, because its certificate is not valid yet",
+            "check this machine's clock",
+        )
     if error.verify_code in _X509_WRONG_HOST_CODES:
         said = error.verify_message.rstrip(".")
-        return f"its certificate is for another host: {said}", "use the node's admin-url"
-    return f"its certificate is not valid: {error.verify_message}", ""
+        return (
+            f"the server is not trusted, because its certificate is for another host: {said}",
+            "use the node's admin-url",
+        )
+    return (
+        f"the server is not trusted, because its certificate is not valid: {error.verify_message}",
+        "",
+    )
 
 
 def _iter_exception_chain(error: BaseException | None) -> Iterator[BaseException]:

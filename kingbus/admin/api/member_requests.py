@@ -52,5 +52,7 @@ def unpacked(body: object, message: P) -> P:
             data = b64decode(body["message"], validate=True)
         message.ParseFromString(data)
     except (KeyError, ValueError, TypeError, DecodeError, zlib.error):
-        raise BadRequestError("the body is not a packed message") from None
+        raise BadRequestError(
+            "the request body is not a valid base64-encoded protobuf message"
+        ) from None
     return message

@@ -187,7 +187,10 @@ class AddMember(Body):
         try:
             host = ipaddress.ip_address((client_host or "").partition("%")[0])
         except ValueError:
-            raise ValueError("peer_url is a wildcard, and the connection has no address") from None
+            raise ValueError(
+                "peer_url has a wildcard host, and the client's connection has no address to use "
+                "instead"
+            ) from None
         mapped = getattr(host, "ipv4_mapped", None)
         url = Url(address=Address(host=str(mapped or host), port=address.port))
         return self.model_copy(update={"peer_url": str(url)})
@@ -416,7 +419,10 @@ class ChangeUser(CaptureOptions, NameUser):
     @model_validator(mode="after")
     def _asks_for_something(self) -> Self:
         if not self.model_dump(exclude_defaults=True, exclude={"name", "host", "channel"}):
-            raise ValueError("role, password or new_password is needed, or another change")
+            raise ValueError(
+                "the request changes nothing about the user: role, password or new_password is "
+                "needed, or another change"
+            )
         if self.tables and self.all_tables:
             raise ValueError("tables and all_tables exclude each other")
         if self.queries_password is not None and self.no_queries:
@@ -1059,7 +1065,9 @@ class BeginRecovery(OfChannel):
     @model_validator(mode="after")
     def _check(self) -> Self:
         if sum(each is not None for each in (self.before, self.after, self.until)) != 1:
-            raise ValueError("give one of before, after and until")
+            raise ValueError(
+                "the recovery needs exactly one target: give one of before, after and until"
+            )
         if self.until is not None:
             _ = self.until_seconds
         return self
@@ -1103,7 +1111,9 @@ class PurgeBinlogs(OfChannel):
     @model_validator(mode="after")
     def _check(self) -> Self:
         if (self.to is None) == (self.before is None):
-            raise ValueError("give either to or before")
+            raise ValueError(
+                "a purge needs either a binlog file name or a time: give either to or before"
+            )
         if self.before is not None:
             try:
                 parse_time(self.before)

@@ -69,7 +69,7 @@ class ChannelOperations:
         """Return the sorted channel names. The default channel's empty name comes first."""
         return sorted(self._served())
 
-    @Route("GET", "/channels", role=Role.READ, summary="The channels on this node")
+    @Route("GET", "/channels", role=Role.READ, summary="List the replication channels on this node")
     def list_channels(self) -> list[replies.ChannelData]:
         """List the channels on this node, beginning with the default channel."""
         held = {name: each.relay.state for name, each in self._served().items()}
@@ -79,7 +79,7 @@ class ChannelOperations:
         "POST",
         "/channels",
         role=Role.ADMIN,
-        summary="Add a channel for another source",
+        summary="Add a replication channel for an additional source server",
         description="Every member must run a version that supports channels. An existing channel "
         "is left unchanged.",
         reply_from=list_channels,
@@ -96,14 +96,18 @@ class ChannelOperations:
                 if len(state.channels) >= CHANNELS_MAX:
                     raise ConflictError(
                         f"there are already {CHANNELS_MAX} channels, which is the limit",
-                        hint="remove an unused one: kingbus channel remove NAME",
+                        hint="remove an unused replication channel first: kingbus channel "
+                        "remove NAME",
                     )
                 await self._propose_and_wait(
                     Command(channel=ChannelRecord(number=number, name=name))
                 )
                 _log.info("channel added", channel=name, number=number)
             if name not in state.channels:
-                raise UnavailableError("the channel was not added", hint="repeating is safe")
+                raise UnavailableError(
+                    f"the replication channel {name} could not be added to the cluster",
+                    hint="repeating is safe",
+                )
         return self._channels()
 
     def _channels(self) -> list[dict[str, Any]]:
@@ -118,8 +122,9 @@ class ChannelOperations:
         "/channels/users",
         role=Role.ADMIN,
         summary="Bind a user to a channel",
-        description="The user then reads only that channel, also through the default channel's "
-        "port. Without a name, the user reads the channel of the port in use.",
+        description="The user can then read only that replication channel, even through the "
+        "default channel's port. If `name` is empty, the user reads the channel of the port "
+        "to which it connects.",
     )
     async def bind(self, request: schema.BindUser) -> str:
         """Restrict all accounts with this user name to one replication channel, or lift the
@@ -130,11 +135,13 @@ class ChannelOperations:
             stored = [user for user in state.users.values() if user.name == request.user]
             if not stored:
                 raise NotFoundError(
-                    f"no such user: {request.user}", hint="create it first, in SQL: CREATE USER"
+                    f"no such user: {request.user}",
+                    hint="create the user first, at the SQL prompt of kingbus: CREATE USER",
                 )
             if any(user.HasField("end") for user in stored):
                 raise ConflictError(
-                    f"user {request.user} belongs to a recovery, whose channel is fixed"
+                    f"user {request.user} belongs to a point-in-time recovery, so its replication "
+                    "channel cannot be changed"
                 )
             if request.name and request.name not in state.channels:
                 raise NotFoundError(f"no such channel: {request.name}", hint="kingbus channel list")
@@ -152,9 +159,9 @@ class ChannelOperations:
         "/channels",
         role=Role.ADMIN,
         summary="Remove a channel",
-        description="With its source, files, listeners and the users that are bound to it, on all "
-        "members. Refused while replicas are attached to it, unless `force` is true: then they "
-        "stop with an error.",
+        description="Removes the channel's source settings, binlog files, ports for replicas "
+        "and bound users on all nodes. Refused while replicas are connected to the channel, "
+        "unless `force` is true: then the replicas stop with an error.",
         reply_from=list_channels,
         repeat=RepeatedRequestRule(refused=404),
     )
@@ -188,7 +195,7 @@ class ChannelOperations:
                 shown = ", ".join(attached[:LISTED_REPLICAS_MAX]) + and_more_suffix(more)
                 raise ConflictError(
                     f"replicas are attached to channel {name}: {shown}",
-                    hint="stop them first, or end them with an error: "
+                    hint="stop these replicas first, or disconnect them with an error: "
                     f"kingbus channel remove {name} --force",
                 )
             await trio.sleep(REPLICA_DETACH_WAIT_SECONDS / 10)

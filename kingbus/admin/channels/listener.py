@@ -236,7 +236,9 @@ class ListenerControl:
             config = copy_protobuf_message(self.stored or ServerConfig())
             user = next((each for each in config.users if each.name == name), None)
             if user is None:
-                raise NotFoundError(f"{name} is not a user of this node's listener")
+                raise NotFoundError(
+                    f"{name} is not a user that was created by `kingbus server start` on this node"
+                )
             made = await self._new_user(name, password, user.rights)
             # Clear the new user's rights, because MergeFrom would append them to the existing
             # rights.
@@ -295,9 +297,10 @@ class ListenerControl:
         others = [each for each in earlier if each.name != user]
         if len(others) >= LISTENER_USERS_MAX:
             raise ConflictError(
-                f"the listener has {len(others)} other users of its own",
-                hint="remove one that no replica needs, in SQL: "
-                f"DROP USER {quote_sql_string(others[-1].name)}",
+                f"this node's port for replicas already has {len(others)} other users from "
+                "earlier `server start` commands, which is the limit",
+                hint="remove a user that no replica needs any more, in SQL: DROP USER "
+                f"{quote_sql_string(others[-1].name)}",
             )
         rights = (REPLICATION, ADMIN) if admin else (REPLICATION,)
         if users and (

@@ -105,14 +105,17 @@ class ServerOperations:
         if caller.role < Role.ADMIN:
             if request.admin:
                 raise ForbiddenError(
-                    "only an administrator can give a listener's user the admin right",
+                    "only an administrator can give the admin right to the account that `server "
+                    "start` creates",
                     hint="omit `admin`",
                 )
             if self._users.has_admin_named(request.user):
                 # Refuse an existing administrator's name, because the account that `server start`
                 # creates would override that administrator's account on this node.
                 raise ForbiddenError(
-                    f"user {request.user} is an administrator", hint="start it with another user"
+                    f"user {request.user} is an administrator, so only an administrator may use "
+                    "that name for `server start`",
+                    hint="repeat `kingbus server start` with a different --user",
                 )
         # Only an unrestricted administrator may create a node-local account that overrides a
         # cluster-wide account of the same name. Other callers cannot list all accounts, so they
@@ -121,8 +124,9 @@ class ServerOperations:
             request
         ):
             raise ForbiddenError(
-                f"the listener's user would replace the cluster's user {request.user} at this node",
-                hint="start it with another user",
+                "the listener's user (the account that `server start` creates) would override "
+                f"the cluster-wide user {request.user} on this node",
+                hint="repeat `kingbus server start` with a different --user",
             )
 
     async def _would_shadow_cluster_user(self, request: schema.StartServer) -> bool:
@@ -138,7 +142,7 @@ class ServerOperations:
         "PUT",
         "/binlog/server/stop",
         role=Role.OPERATE,
-        summary="Stop listening on this node",
+        summary="Stop accepting replicas on this node",
         body_is_optional=True,
         failures=CHANGE_ERROR_STATUSES,
     )
@@ -180,7 +184,7 @@ class ServerOperations:
         "GET",
         "/binlog/server/newest",
         role=Role.READ,
-        summary="Where the newest transaction begins",
+        summary="Show the binlog position of the newest transaction",
         failures=(404,),
     )
     async def newest(self, channel: ChannelName = "") -> replies.NewestData:
@@ -214,7 +218,7 @@ class ServerOperations:
         "GET",
         "/binlog/server/nodes",
         role=Role.READ,
-        summary="The nodes that replicas can use",
+        summary="List the nodes that replicas can connect to",
         of_no_table=True,
         failures=(404,),
     )

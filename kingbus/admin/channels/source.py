@@ -90,7 +90,14 @@ def _failover_hint(body: Any) -> str:
     second would switch to yet another server. The hint therefore says to check the status.
     """
     names_source = bool(body and body.get("to"))
-    return "" if names_source else "kingbus source status shows the present source"
+    return (
+        ""
+        if names_source
+        else (
+            "before repeating the failover, check which server is the source now: kingbus source "
+            "status"
+        )
+    )
 
 
 class SourceOperations:
@@ -171,8 +178,8 @@ class SourceOperations:
         START_SOURCE_PATH,
         role=Role.OPERATE,
         summary="Pull from a source",
-        description="The leader connects, logs in and checks within 10 s, then pulls from it. "
-        "An empty body starts the stored source.",
+        description="The leader tests the login to the source server within 10 s, and then "
+        "starts replicating from it. An empty body uses the saved source settings.",
         body_is_optional=True,
         failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
@@ -211,9 +218,9 @@ class SourceOperations:
         "/binlog/syncer/config",
         name="change",
         role=Role.OPERATE,
-        summary="Change the stored source without starting",
-        description="Settings that are not given are kept. While the receiver is started, only "
-        "`semi_sync` can be changed.",
+        summary="Change the saved source settings without starting replication",
+        description="Omitted settings keep their values. While replication from the source "
+        "is running, only `semi_sync` can be changed.",
         dials=_ADDRESS_FIELDS,
     )
     async def change_stored(self, request: schema.ChangeStoredSource) -> str:
@@ -234,7 +241,8 @@ class SourceOperations:
         config = self.stored.config()
         if not is_on and self._receiver.status().commits_are_safe:
             raise ConflictError(
-                "the source's commits wait for the relay, and would stand still",
+                "the source's commits wait for the relay's semi-sync acknowledgements, and would "
+                "block if the relay stopped sending them",
                 hint=semi_sync_off_command(self._receiver.status().address),
             )
         config.semi_sync = is_on
@@ -252,7 +260,9 @@ class SourceOperations:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError(
-                    "the receiver is started", hint="stop it first: kingbus source stop"
+                    "the source settings cannot be changed while the receiver is started "
+                    "(replicating)",
+                    hint="replication is running; stop it first: kingbus source stop",
                 )
             config, password = self._build_config_from_request(requested(stored))
             await self._propose_source(config, password)
@@ -284,7 +294,10 @@ class SourceOperations:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
-                raise ConflictError("the receiver is started")
+                raise ConflictError(
+                    "the source settings cannot be changed while the receiver is started "
+                    "(replicating)"
+                )
             config, password = self._build_config_from_request(
                 apply_change_source_sql(stored, request)
             )
@@ -301,7 +314,10 @@ class SourceOperations:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if stored is not None and stored.started:
-                raise ConflictError("the receiver is started")
+                raise ConflictError(
+                    "the source settings cannot be removed while the receiver is started "
+                    "(replicating)"
+                )
             if stored is not None and stored.addresses:
                 kept = SourceConfig(server_id=stored.server_id, server_uuid=stored.server_uuid)
                 await self.stored.propose(
@@ -314,10 +330,11 @@ class SourceOperations:
         "PUT",
         "/binlog/syncer/failover",
         role=Role.OPERATE,
-        summary="Pull from another source",
-        description="Drains the old source if it answers, holds the receiver, waits some seconds "
-        "until the new source has everything, compares their transactions, and pulls from there. "
-        "If that is refused, nothing changes.",
+        summary="Pull from another source server (fail over)",
+        description="Reads the remaining transactions from the old source if it answers, "
+        "pauses replication, and waits a few seconds for the new source to catch up. If "
+        "their transactions match, the relay replicates from the new source. Otherwise "
+        "nothing changes.",
         body_is_optional=True,
         reply=replies.FailoverData,
         failures=_SOURCE_ROUTE_ERROR_STATUSES,
@@ -342,9 +359,10 @@ class SourceOperations:
         "PUT",
         "/binlog/syncer/accept-gap",
         role=Role.OPERATE,
-        summary="Continue without lost transactions",
-        description="The set must be exactly what the source has purged and the relay lacks. "
-        "Replicas that lack it get an error, not a silent gap.",
+        summary="Resume replication without transactions that the source has purged",
+        description="`gtid_set` must be exactly the transactions that the source has purged "
+        "and the relay lacks. Replicas that lack these transactions get an error instead of "
+        "silently skipping them.",
         failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
         repeat=RepeatedRequestRule(
@@ -368,9 +386,10 @@ class SourceOperations:
         "PUT",
         "/binlog/syncer/give-up",
         role=Role.OPERATE,
-        summary="Continue with a source that lacks stray transactions",
-        description="The set must be exactly what the relay has and the next source lacks. "
-        "Replicas that have applied these transactions keep them; the others never get them.",
+        summary="Accept a new source that lacks transactions which the relay has",
+        description="`gtid_set` must be exactly the transactions that the relay has and the "
+        "new source lacks. Replicas that have applied these transactions keep them; other "
+        "replicas never receive them.",
         failures=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
@@ -384,8 +403,9 @@ class SourceOperations:
         "PUT",
         "/binlog/syncer/left-out",
         role=Role.OPERATE,
-        summary="Note what the recovery of a server has left out",
-        description="If that server becomes the source, these transactions are given up.",
+        summary="Record the transactions that a point-in-time recovery skipped on a server",
+        description="If the restored server later becomes the source, the relay continues "
+        "without the skipped transactions.",
     )
     async def note_left_out(self, request: schema.LeftOut) -> str:
         gtids = _parse_request_gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
@@ -526,7 +546,11 @@ class SourceOperations:
 
     def _build_config_from_request(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
         if not request.model_fields_set:
-            raise BadRequestError("no source is stored", hint="store one first: kingbus source set")
+            raise BadRequestError(
+                "replication cannot start, because no source is stored in the cluster's "
+                "configuration",
+                hint="configure a source server first: kingbus source set",
+            )
         if not request.addresses:
             raise BadRequestError("mysql_addr is required", hint=_SET_SOURCE_HINT)
         stored = self._channel_log.state.source_config or SourceConfig()

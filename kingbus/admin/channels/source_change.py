@@ -119,7 +119,9 @@ def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -
     if change.host is not None:
         host = f"[{change.host}]" if ":" in change.host else change.host
     if not host:
-        raise BadRequestError("the source has no host yet")
+        raise BadRequestError(
+            "no host is configured for the source yet, so SOURCE_HOST must be given"
+        )
     return [f"{host}:{change.port if change.port is not None else port}"]
 
 

@@ -88,7 +88,8 @@ class SourceGaps:
     def _require_source_records(self) -> SourceRecords:
         if not self._receiver.records.is_logged:
             raise UnavailableError(
-                "this needs a later version of kingbus than a member runs",
+                "this operation needs a later version of kingbus than at least one cluster node "
+                "runs",
                 hint="upgrade every member first",
             )
         return self._receiver.records
@@ -99,7 +100,10 @@ class SourceGaps:
         """
         records = self._require_source_records()
         if unknown := gtids.subtract(self._relay.state.executed):
-            raise ConflictError(f"{unknown} is not in the log")
+            raise ConflictError(
+                f"the GTID set {unknown} is not in the log of the relay, so a recovery cannot "
+                "have skipped it"
+            )
         if left_out_at(records.choice(stored), server_uuid) != gtids:
             choice = record_restored_server(records.choice(stored), server_uuid, gtids)
             # Drop the oldest records (at the end of the list) of transactions that recoveries
@@ -131,8 +135,10 @@ class SourceGaps:
             # accept-gap`. Giving them up would remove the error for replicas that lack them, so
             # those replicas would silently miss rows.
             raise ConflictError(
-                f"the relay never had {gtids}: it was accepted as a gap of the next source",
-                hint="change to that server: kingbus source failover --to HOST:PORT",
+                f"cannot give up {gtids}: the relay never had these transactions, which were "
+                "accepted as a gap in the next source's binary log",
+                hint="switch to the server for which the gap was accepted: kingbus source "
+                "failover --to HOST:PORT",
             )
         examined, info = await self._find_server_lacking(stored, password, gtids)
         choice = copy_with_next_number(records.choice(stored))
@@ -162,8 +168,9 @@ class SourceGaps:
         otherwise become the source. Raises ConflictError if there is no such server.
         """
         refusal = ConflictError(
-            f"no server that could be the source lacks {gtids}",
-            hint="kingbus source candidates shows what each one lacks",
+            f"there is nothing to give up: no server that could be the source lacks {gtids}",
+            hint="to list the transactions that each candidate server lacks: kingbus source "
+            "candidates",
         )
         logins, found = self._candidate_logins(stored, password), {}
 
@@ -189,10 +196,14 @@ class SourceGaps:
                     hint=f"kingbus source give-up {missing}",
                 )
             elif examined.report.is_attached:
-                refusal = ConflictError(f"{info.address} is getting them from the relay")
+                refusal = ConflictError(
+                    f"these transactions need not be given up: the replica {info.address} is "
+                    "getting them from the relay"
+                )
             elif not can_do_without_gtids(info, gtids):
                 refusal = ConflictError(
-                    f"{info.address} will write other transactions under these GTIDs"
+                    f"these transactions cannot be given up: {info.address} will write other "
+                    "transactions under the same GTIDs"
                 )
             else:
                 return examined, info
@@ -230,20 +241,27 @@ class SourceGaps:
             raise ConflictError(differs.reason, hint=HistoryDiffersError(differs).hint)
         if gtids != lost:
             raise ConflictError(
-                f"what {address} lost is {lost}, and not {gtids}", hint="accept exactly that set"
+                f"what {address} lost is {lost}, and not {gtids}",
+                hint="repeat `kingbus source accept-gap` with exactly the GTID set that the "
+                "server lost",
             )
         try:
             info = await self._receiver.candidates.query_server_info(stored, password, address)
         except SourceCheckError as error:
             raise SourceRefusedError(str(error), hint=error.hint) from error
         if info.server_uuid.lower() != differs.source_uuid:
-            raise ConflictError(f"{address} is another server now", hint="kingbus source start")
+            raise ConflictError(
+                f"a different server (another server UUID) now answers at {address} than the one "
+                "that lost the transactions",
+                hint="kingbus source start",
+            )
         gap = server_gtid_sets(info).find_gtids_after_divergence(self._relay.state.executed)
         if not gap:
             raise ConflictError(
-                f"{address} is not ahead of the relay yet, so a replica with the lost transactions "
-                "could not be distinguished from a rebuilt one",
-                hint="repeat this once the source has written more",
+                f"the source {address} is not ahead of the relay yet, so a replica that still has "
+                "the lost transactions could not be distinguished from a rebuilt replica",
+                hint="repeat `kingbus source accept-gap` after the source has committed more "
+                "transactions",
             )
         accepted = AcceptGap(gtids=gap.encode())
         if self._relay.state.choice is not None:
@@ -268,7 +286,9 @@ class SourceGaps:
         must instead be that lost set.
         """
         if stored.mode == POSITION_MODE:
-            raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
+            raise ConflictError(
+                "`kingbus source accept-gap` is not available yet for a source without GTIDs"
+            )
         differs = self._find_history_difference(gtids, running=running)
         if differs is not None:
             await self._accept_source_history(differs, stored, password, gtids)
@@ -277,21 +297,30 @@ class SourceGaps:
         state = self._relay.state
         if state.is_empty:
             raise ConflictError(
-                "the relay is empty and has no gap", hint="choose where it starts: --start-from"
+                "the relay is empty: it has received no transactions yet, so there is no gap to "
+                "accept",
+                hint="choose where replication starts with this option of `kingbus source "
+                "set`: --start-from",
             )
         missing = self._gtids_purged_but_needed(info)
         if not missing:
-            raise ConflictError(f"{info.address} has purged nothing that the relay lacks")
+            raise ConflictError(
+                f"there is no gap to accept: {info.address} has purged nothing that the relay lacks"
+            )
         if running:
             raise ConflictError(
-                f"the relay pulls from {running}, where nothing is missing",
-                hint="wait, or stop it first: kingbus source stop",
+                f"there is no gap to accept: the relay pulls from {running}, which has all "
+                "transactions that the relay needs",
+                hint="wait for replication to catch up, or stop replication first: kingbus "
+                "source stop",
             )
         requested = gtids.subtract(state.executed)
         if requested != missing:
             raise ConflictError(
-                f"the gap at {info.address} is {missing}, and not {requested or 'empty'}",
-                hint="accept exactly that set, or pull from a source that still has it",
+                f"the GTID set that {info.address} has purged and the relay lacks is {missing}, "
+                f"and not {requested or 'empty'}",
+                hint="repeat `kingbus source accept-gap` with exactly the missing GTID set, "
+                "or replicate from a server that still has these transactions",
             )
         keeps = self._receiver.records.lowest_version() >= GAP_KEEPS_FILES_VERSION
         await self._propose(

@@ -69,7 +69,7 @@ class SourceStatus:
         "GET",
         SOURCE_STATUS_PATH,
         role=Role.READ,
-        summary="The receiver, from the leader",
+        summary="Show the status of replication from the source",
         reply=replies.SyncerStatusData,
         failures=(404, 503),
         is_large=True,
@@ -88,9 +88,10 @@ class SourceStatus:
         "/primary/{address}",
         role=Role.NONE,
         summary="Whether applications should write to this server",
-        description="200 only if the server at HOST:PORT is the chosen source and takes writes, as "
-        "a majority of the members confirms now. A 503 means no only with the header "
-        "`Kingbus-Code: not-primary`; without it, this node cannot say.",
+        description="Returns 200 only if a majority of the nodes confirms that the server at "
+        "HOST:PORT is the current source and accepts writes. A 503 with the header "
+        "`Kingbus-Code: not-primary` means that it is not; a 503 without that header means "
+        "that this node cannot tell.",
         failures=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
@@ -127,11 +128,12 @@ class SourceStatus:
         CANDIDATES_PATH,
         role=Role.OPERATE,
         summary="Compare the candidates for the next source",
-        description="The leader logs in with the source's user to the stored candidates, and "
-        "compares what they have with the relay. The replicas of all members are listed unchecked. "
-        "With `to`, only that address is checked; if it is not stored and asks for the password "
-        "itself, that needs `send_password`. Nothing is changed, but the request is audited, "
-        "unless it is a guard's routine comparison of a recorded instance.",
+        description="The leader logs in to each configured source address with the "
+        "replication account, and compares the server's transactions with the relay. "
+        "Connected replicas are listed without a check. With `to`, only that address is "
+        "checked; an unconfigured server that asks for the clear-text password also needs "
+        "`send_password`. Nothing is changed, but the request is audited, unless it is a "
+        "failover guard's routine check of a known server.",
         reply=list[replies.CandidateData],
         failures=CHANGE_ERROR_STATUSES,
         dials=("to",),
@@ -175,7 +177,8 @@ class SourceStatus:
         INSTANCES_PATH,
         role=Role.READ,
         summary="The recorded database servers, and whether each could be promoted",
-        description="With `compare`, the leader first logs in to each with the source's user.",
+        description="With `compare`, the leader first logs in to each database server with "
+        "the replication account and compares its transactions with the relay's.",
         reply=list[replies.InstanceData],
         failures=(404, 503),
     )

@@ -277,7 +277,7 @@ class Audit:
         name="audit",
         role=Role.READ,
         summary="The audit log",
-        description="The newest lines, oldest first.",
+        description="Returns the newest `limit` lines of the audit log, oldest first.",
     )
     def last(
         self, limit: Annotated[int, Query(ge=1, le=LINES_MAX)] = LINES_MAX

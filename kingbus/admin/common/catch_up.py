@@ -33,4 +33,8 @@ async def catch_up(node: RaftDriver) -> None:
         except KingbusError as error:
             raise no_leader() from error
     if timeout.cancelled_caught:
-        raise LaggingError("this node lags behind the others", hint="ask another node")
+        raise LaggingError(
+            "cannot answer with current data, because this node lags behind the others in the "
+            "cluster",
+            hint="ask another node",
+        )

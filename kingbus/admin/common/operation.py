@@ -53,7 +53,11 @@ class Query:
 
 
 ChannelName = Annotated[
-    str, Query(max_length=CHANNEL_CHARACTERS_MAX, description="the default one has no name")
+    str,
+    Query(
+        max_length=CHANNEL_CHARACTERS_MAX,
+        description="the name of the replication channel; empty for the default channel",
+    ),
 ]
 
 

@@ -25,6 +25,7 @@ def require_command_version(node: RaftDriver, cluster: RelayState, needed: int) 
     late = [each.name for each in node.cluster if cluster.lowest_version([each.id]) < needed]
     if late:
         raise UnavailableError(
-            f"this needs a later version of kingbus than {', '.join(late)} runs",
+            "the request was refused: this needs a later version of kingbus than "
+            f"{', '.join(late)} runs",
             hint="upgrade every member first",
         )

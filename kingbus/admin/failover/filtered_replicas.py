@@ -49,7 +49,8 @@ async def add(
     )
     if is_too_new or not records.is_logged:
         raise ConflictError(
-            "a member is too old to record a replica that reads only some tables",
+            "a member is too old (its kingbus version) to record a replica that reads only some "
+            "tables",
             hint="upgrade every member first",
         )
     others = [each for each in choice.filtered if each.server_uuid != key]
@@ -59,8 +60,10 @@ async def add(
     ):
         oldest = quote_shell_word(others[0].server_uuid)
         raise ConflictError(
-            f"{len(others)} servers are on record already as filtered replicas, which is the limit",
-            hint=f"if the oldest no longer exists: kingbus source reseeded {oldest}",
+            f"{len(others)} servers are on record already as replicas that receive only some "
+            "tables, which is the limit",
+            hint="if the oldest of these replicas no longer exists, remove its record: "
+            f"kingbus source reseeded {oldest}",
         )
     await _store(records, config, key, user, tables, since)
     _log.info("a replica reads only some tables, and cannot become the source", replica=key)

@@ -91,9 +91,9 @@ class Guards:
         "/binlog/syncer/guard/report",
         name="guard_report",
         role=Role.OPERATE,
-        summary="A guard's report, and what it decides by",
-        description="The answer waits up to a second for a change. While the receiver does not "
-        "hear the source, all voters log in there.",
+        summary="Accept a failover guard's report and return the cluster state",
+        description="The reply waits up to a second for the source's state to change. If no "
+        "events arrive from the source, all voting nodes try to log in to it.",
         reply=replies.GuardViewData,
         changes_nothing=True,
     )
@@ -153,7 +153,8 @@ class Guards:
         "/binlog/syncer/guard",
         name="expect_guard",
         role=Role.OPERATE,
-        summary="Record whether a guard is to run, and the source's scheduled events",
+        summary="Record whether a failover guard should be running, and the source's "
+        "scheduled events",
     )
     async def expect(self, request: schema.ExpectGuard) -> str:
         def change(choice: SourceChoice) -> None:
@@ -174,8 +175,9 @@ class Guards:
         "/binlog/syncer/unsafe",
         name="note_unsafe",
         role=Role.OPERATE,
-        summary="Record that the source may confirm commits which the relay lacks",
-        description="No guard promotes until the relay has seen that commits are safe again.",
+        summary="Record that the source may acknowledge commits that the relay has not received",
+        description="Automatic failover is suspended until the relay has verified that "
+        "semi-sync protects all commits again.",
     )
     async def note_unsafe(self, request: schema.UnsafeCommits) -> str:
         def change(choice: SourceChoice) -> None:
@@ -270,11 +272,17 @@ class Guards:
         if config is None or not config.addresses:
             return "no source is stored"
         if config.mode == POSITION_MODE:
-            return "without GTIDs it is unknown where to continue at another server"
+            return (
+                "the source does not use GTIDs, so it is unknown where to continue replicating "
+                "at another server"
+            )
         if known_group_members(config, state.source):
             return "the source's replication group chooses its own primary"
         if choice is None or not self._records.keeps_promotions:
-            return "the relay has not pulled yet, or a member is too old"
+            return (
+                "the relay has not replicated from a source yet, or a node's kingbus version is "
+                "too old for automatic failover"
+            )
         if in_maintenance(choice, time.time()):
             return MAINTENANCE_ON_TEXT
         return explain_no_automatic_failover(choice, config)

@@ -291,8 +291,8 @@ class InstanceWatch:
             yield Problem(
                 code="instance-unfit",
                 subject=entry.address,
-                text=f"{entry.address} could not be promoted: "
-                f"{escape_and_truncate(found.reason, 500)}",
+                text=f"the replica {entry.address} could not be promoted if the source "
+                f"failed: {escape_and_truncate(found.reason, 500)}",
             )
 
     async def compare(self) -> None:
@@ -434,11 +434,12 @@ def _unapproved_problem(address: str) -> Problem:
     return Problem(
         code="instance-unfit",
         subject=address,
-        text=f"guards do not watch {address}, because no administrator has approved its address",
+        text=f"the failover guards do not watch the database server {address}, because no "
+        "administrator has approved its address",
         action=format_approve_command(address),
-        advice="if it is one of your servers, run this with the role admin: "
-        f"`{format_approve_command(address)}`. If not: `kingbus "
-        f"instance remove {quote_shell_word(address)}`",
+        advice="if this database server is yours, approve it as a user with the role admin: "
+        f"`{format_approve_command(address)}`. If not: `kingbus instance remove "
+        f"{quote_shell_word(address)}`",
     )
 
 
@@ -466,7 +467,8 @@ def _build_server_down_problem(entry: Instance, found: Judgement, *, guards_act:
         text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
         cause=found.reason,
         action=action,
-        advice=f"{action}. If it is gone for good: `kingbus instance remove {word}`",
+        advice=f"{action}. If the database server is gone for good, remove its record: "
+        f"`kingbus instance remove {word}`",
     )
 
 
@@ -484,11 +486,13 @@ def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
         yield Problem(
             code="instance-replaced",
             subject=address,
-            text=f"{address} {what if is_stranger else 'was wiped'}; guards leave it alone",
+            text=f"{address} {what if is_stranger else 'was wiped'}; the failover guards will "
+            "not change this database server",
             action=seed,
-            advice=f"if it is empty: `{seed}`; to replace its data, add --erase. Once it has all "
-            f"data: `{instance_add_command(address)}`, then `{instance_verify_command(address)}`. "
-            f"If it does not belong here: `{remove}`",
+            advice=f"to copy the data to this server if it is empty: `{seed}`; to replace its "
+            "data, add --erase. Once the server has all data: "
+            f"`{instance_add_command(address)}`, then `{instance_verify_command(address)}`. "
+            f"If the server does not belong to this cluster: `{remove}`",
         )
     elif entry.held:
         rejoin = f"kingbus source rejoin {word} --as USER"
@@ -497,6 +501,7 @@ def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
             subject=address,
             text=entry.held if address in entry.held else f"{address}: {entry.held}",
             action=rejoin,
-            advice=f"show and save them: `{rejoin}`. Repeat at the source what must stay. Then "
-            f"take them back: `{rejoin} --rewind`, or rebuild the server: `{seed} --erase`",
+            advice=f"show and save the transactions that only this server has: `{rejoin}`. "
+            "Repeat at the source the changes that must stay. Then undo the transactions: "
+            f"`{rejoin} --rewind`, or rebuild the server: `{seed} --erase`",
         )

@@ -108,9 +108,10 @@ class Instances:
         INSTANCES_PATH,
         name="edit_instance",
         role=Role.OPERATE,
-        summary="Record an instance, or change its entry",
-        description="The leader logs in there with the source's user from then on. "
-        "Guards log in there only once an administrator has named the address.",
+        summary="Register a database server for failover, or change its record",
+        description="From then on, the leader logs in to this server with the replication "
+        "account. Failover guards log in to it only after an administrator has approved the "
+        "address.",
         dials=("address",),
     )
     async def edit(self, request: schema.EditInstance) -> str:
@@ -127,7 +128,8 @@ class Instances:
                 changes["may_promote"] = False
             if request.priority not in {None, PRIORITY_DEFAULT}:
                 raise ConflictError(
-                    "a member is too old to store priorities: upgrade every member first",
+                    "a node's kingbus version is too old to store failover priorities: upgrade "
+                    "every member first",
                     hint="kingbus cluster upgrade-check",
                 )
 
@@ -137,7 +139,10 @@ class Instances:
             if entry is None and changes.keys() == {"address", "priority"}:
                 raise _server_not_recorded_error(request.address)
             if request.if_role and (entry is None or entry.role != request.if_role):
-                raise ConflictError(f"{request.address} no longer has the role {request.if_role}")
+                raise ConflictError(
+                    f"the record was not changed: the database server {request.address} no longer "
+                    f"has the role {request.if_role}"
+                )
             promotion = get_unfinished_promotion(choice)
             if request.role and promotion is not None and promotion.candidate == request.address:
                 raise ConflictError(f"{request.address} is being promoted")
@@ -168,14 +173,15 @@ class Instances:
         "/instances/approval",
         name="approve_instance",
         role=Role.ADMIN,
-        summary="Let guards log in at an address",
-        description="Whoever answers there can obtain a guard's password, unless the guard "
-        "verifies certificates.",
+        summary="Allow failover guards to log in to a database server's address",
+        description="Any server that answers at the address can obtain the failover guard's "
+        "password, unless the guard verifies TLS certificates.",
     )
     async def approve(self, request: schema.ApproveInstance) -> str:
         if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
             raise ConflictError(
-                "a member is too old to store approvals, so every recorded address is approved",
+                "a node's kingbus version is too old to store address approvals, so failover "
+                "guards may log in at every recorded address",
                 hint="kingbus cluster upgrade-check",
             )
         return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
@@ -237,8 +243,8 @@ class Instances:
         "PUT",
         "/binlog/syncer/maintenance",
         role=Role.OPERATE,
-        summary="Keep guards from promoting or changing servers for a while",
-        description="Returns the time at which that ends.",
+        summary="Suspend automatic failover and repairs for a maintenance period",
+        description="Returns the time at which the maintenance period ends.",
     )
     async def maintain(self, request: schema.Maintenance) -> str:
         until = int(time.time()) + request.seconds if request.seconds else 0
@@ -260,7 +266,10 @@ class Instances:
         """Compare the candidates for the next source, best first; changes nothing."""
         stored = self._stored.config()
         if stored.mode == POSITION_MODE:
-            raise ConflictError("without GTIDs it is unknown which transactions another server has")
+            raise ConflictError(
+                "cannot compare the failover candidates: without GTIDs it is unknown which "
+                "transactions another server has"
+            )
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         entries = {each.address: each for each in self._records.instances()}
         asked = copy_with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
@@ -355,7 +364,8 @@ class Instances:
     def _check_instances_supported(self) -> None:
         if not self._records.keeps_instances:
             raise UnavailableError(
-                "the relay has not pulled from a source yet, or a member is too old for this",
+                "cannot record database servers: the relay has not pulled from a source yet, or "
+                "a node's kingbus version is too old",
                 hint="kingbus cluster upgrade-check",
             )
 

@@ -193,5 +193,9 @@ class PromotionEvidence:
 def _loss_reason_from_record(record: Promotion) -> str:
     """Say why the old source was lost, as far as the record of the promotion shows."""
     if record.HasField("unfinished"):
-        return "its own promotion could not be finished"
-    return "it no longer served as the source" if record.by_guard or record.is_cut_off else ""
+        return "its own promotion to source could not be finished"
+    return (
+        "it no longer served as the source of the relay"
+        if record.by_guard or record.is_cut_off
+        else ""
+    )

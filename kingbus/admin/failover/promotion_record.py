@@ -49,8 +49,10 @@ def open_promotion_error(record: Promotion) -> ConflictError:
         PROMOTION_SWITCHED: finish,
     }
     return ConflictError(
-        f"the promotion of {record.candidate} is under way",
-        hint=f"if no command or guard is still working on it, {ways.get(record.state, call_off)}",
+        "this request conflicts with another change of source: the promotion of "
+        f"{record.candidate} is under way",
+        hint="if no kingbus command or failover guard is still working on that promotion, "
+        f"{ways.get(record.state, call_off)}",
         code=OTHER_PROMOTION,
     )
 
@@ -103,12 +105,16 @@ def begin(
             raise open_promotion_error(present)
     if choice.address != request.replaces:
         raise ConflictError(
-            f"the relay has changed to {choice.address} meanwhile",
+            f"the promotion was refused: the relay has changed to {choice.address} as its source "
+            "since the request was prepared",
             hint="kingbus source status",
             code=OTHER_PROMOTION,
         )
     if request.by_guard and not is_lost:
-        raise ConflictError("the members reach the source, so a guard may not replace it")
+        raise ConflictError(
+            "the cluster's nodes have not confirmed that the source is down, so a failover guard "
+            "may not replace it"
+        )
     if request.by_guard and (obstacle := explain_no_automatic_failover(choice, config)):
         raise ConflictError(obstacle)
     _check_candidate_data_complete(choice, request)
@@ -141,9 +147,10 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
         is_possible and is_transition_allowed(record.state, request.state)
     ):
         raise ConflictError(
-            f"the promotion of {record.candidate} is {record.state}"
+            f"cannot record this step, because the promotion of {record.candidate} is "
+            f"{record.state}"
             if record.id
-            else "no promotion has begun",
+            else "cannot record this step, because no promotion has begun",
             hint="kingbus source status",
             code=OTHER_PROMOTION,
         )
@@ -165,7 +172,10 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
     # would find the server already read-only and overwrite them with the wrong values.
     if fenced is not None and all(each.address != fenced.address for each in record.fenced):
         if len(record.fenced) >= FENCED_SERVERS_MAX:
-            raise ConflictError(f"a promotion makes at most {FENCED_SERVERS_MAX} servers read-only")
+            raise ConflictError(
+                "cannot make another database server read-only: a promotion makes at most "
+                f"{FENCED_SERVERS_MAX} servers read-only"
+            )
         record.fenced.append(FencedServer(**fenced.model_dump()))
         # Save the old source's scheduled events (CREATE EVENT), so that they can be enabled on the
         # new source. Skip an old source whose own promotion never finished, because no events ever

@@ -48,7 +48,8 @@ def check_promotions_supported(records: SourceRecords) -> None:
     """
     if not records.keeps_promotions:
         raise UnavailableError(
-            "the relay has not pulled from a source yet, or a member is too old for this",
+            "cannot record a promotion: the relay has not pulled from a source yet, or a node's "
+            "kingbus version is too old",
             hint="kingbus cluster upgrade-check",
         )
 
@@ -85,8 +86,9 @@ class Promotions:
         name="begin_promotion",
         role=Role.OPERATE,
         summary="Begin a promotion",
-        description="Refused if the source is no longer the one that it `replaces`, or another "
-        "candidate is being promoted. An open promotion of the same candidate is returned.",
+        description="Refused if the current source is no longer the server named in "
+        "`replaces`, or if another replica is being promoted. An unfinished promotion of the "
+        "same replica is returned instead of a new one.",
         reply=replies.PromotionData,
     )
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
@@ -128,7 +130,8 @@ class Promotions:
         name="advance_promotion",
         role=Role.OPERATE,
         summary="Record a step of a promotion",
-        description="A promotion that is `switched` can no longer be called off.",
+        description="Once a promotion is `switched`, meaning that the relay replicates from "
+        "the new source, it can no longer be called off.",
         reply=replies.PromotionData,
     )
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
@@ -146,8 +149,9 @@ class Promotions:
         "/binlog/syncer/guard/reasons",
         name="explain_choice",
         role=Role.OPERATE,
-        summary="A guard's reasons for its choice of a candidate",
-        description="The journal shows them if a guard's promotion of that candidate begins.",
+        summary="Report why a failover guard chose a candidate for promotion",
+        description="The event journal shows these reasons if the failover guard then begins "
+        "to promote that replica.",
         changes_nothing=True,
     )
     async def explain(self, request: schema.ExplainChoice) -> str:
@@ -159,7 +163,7 @@ class Promotions:
         "/binlog/syncer/rewound",
         name="note_rewound",
         role=Role.OPERATE,
-        summary="Note in the journal that a server was rewound",
+        summary="Record in the event journal that transactions were undone on a former source",
     )
     async def note_rewound(self, request: schema.Rewound) -> str:
         self.evidence.note_rewind(request)
@@ -214,11 +218,11 @@ class Promotions:
 def _why_not_writable(choice: SourceChoice, reach: SourceReachability) -> str:
     record = choice.promotion
     if record.state == PROMOTION_SWITCHED:
-        return "is still being promoted"
+        return "is still being promoted and accepts no writes yet"
     if reach.state == "lost":
         return reach.lacks or "does not answer"
     if reach.is_unverified:
-        return "is not verified since its restart"
+        return "is not verified to have all transactions since its restart"
     if reach.is_read_only:
         return "is read-only"
     is_promoted = record.state == PROMOTION_DONE and record.candidate == choice.address

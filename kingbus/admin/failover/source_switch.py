@@ -133,8 +133,10 @@ class SourceFailover:
         """
         if stored.mode == POSITION_MODE:
             raise ConflictError(
-                "without GTIDs it is unknown where to continue at another server",
-                hint="start again with an empty relay",
+                "cannot fail over: without GTIDs it is unknown where to continue replicating at "
+                "another server",
+                hint="to change the source of a relay without GTIDs, start again with an "
+                "empty relay",
             )
         answer_at = trio.current_time() + FAILOVER_REPLY_SECONDS_MAX
         before = self._receiver.records.choice(stored)
@@ -142,14 +144,20 @@ class SourceFailover:
             candidate_source_addresses(stored, self._relay.state.source), before.address
         )
         if not address:
-            raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
+            raise BadRequestError(
+                "cannot fail over: no other candidate is stored in the source's address list",
+                hint="name one: --to HOST:PORT",
+            )
         # Allow sending the source's password to this server, because an operator who names a server
         # as the source trusts it.
         login = _login(stored, password, address, request, is_trusted=True)
         context = _build_failover_context(request)
         examined = await self._examine_candidate(login, context)
         if self._already_replicates_from(stored, examined):
-            raise ConflictError(f"the cluster already pulls from {address}", code=ALREADY_SOURCE)
+            raise ConflictError(
+                f"no failover is needed: the cluster already pulls from {address}",
+                code=ALREADY_SOURCE,
+            )
         _check_no_promotion_conflict(examined.known.choice, address, request)
         _raise_unless_tolerated(examined.decision, _TRANSIENT_CODES)
         first = await self._add_other_servers(login, context)
@@ -167,7 +175,10 @@ class SourceFailover:
             if self._relay.state.source_config is not mark:
                 # Refuse the failover, because another node was the leader meanwhile and may have
                 # changed the source's settings.
-                raise ConflictError("the source's settings were changed meanwhile")
+                raise ConflictError(
+                    "the failover was cancelled, because the source's settings were changed "
+                    "meanwhile by another request"
+                )
             await self._receiver.records.settle(info.server_uuid)
             _check_no_promotion_conflict(examined.known.choice, address, request)
             # Record the new source with a compare-and-set on the `SourceChoice` record. The write
@@ -186,15 +197,18 @@ class SourceFailover:
         notes = _promotion_advice(address, info) + self._lost_transaction_notes(last.former, info)
         is_drained = last.former is not None and last.former.info is not None
         if loss and not is_drained and address != before.address:
-            notes.append(f"{before.address} may have confirmed commits that are lost now: {loss}")
+            notes.append(
+                f"the old source {before.address} may have confirmed commits to clients that the "
+                f"relay never received: {loss}"
+            )
         if left_out := self._relay.state.left_out.subtract(
             decode_optional_gtid_set(before.left_out)
         ):
             notes.append(
-                f"{address} was restored without {escape_and_truncate(str(left_out), 500)}. "
-                "Replicas that have applied that "
-                "differ from it, though their GTID sets are equal: rebuild them with "
-                f"`{instance_seed_command()} --from {quote_shell_word(address)}`"
+                f"the new source {address} was restored without "
+                f"{escape_and_truncate(str(left_out), 500)}. Replicas that have applied these "
+                "transactions have different rows although their GTID sets are equal: rebuild "
+                f"them with `{instance_seed_command()} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self._wait_for_first_event(address, answer_at)
 
@@ -315,8 +329,10 @@ class SourceFailover:
                 return
             if not login.config.started:
                 raise ConflictError(
-                    f"{decision.text}, but the receiver is stopped",
-                    hint=f"kingbus source start, and repeat. To go on without them: kingbus source "
+                    f"{decision.text}, but the relay cannot fetch these transactions because the "
+                    "receiver is stopped",
+                    hint="run kingbus source start, and repeat the failover. To fail over "
+                    "without the old source's remaining transactions: kingbus source "
                     f"failover --to {quote_shell_word(login.address)} --accept-loss",
                 )
             is_hopeless = former.info is None or (
@@ -351,10 +367,10 @@ class SourceFailover:
             raise SourceRefusedError(
                 f"{login.address} did not answer within {CANDIDATE_CHECK_SECONDS_MAX:.0f} s",
                 hint=(
-                    "A failover cannot wait longer, whatever source.connect-timeout says. If its "
-                    "logins take long, promote it once it has caught up, and: kingbus source stop, "
-                    f"kingbus source set --addr {quote_shell_word(login.address)}, "
-                    "kingbus source start"
+                    "A failover cannot wait longer for a login, whatever source.connect-timeout "
+                    "says. If this server's logins are slow, promote it by hand once it has "
+                    "caught up, and then run: kingbus source stop, kingbus source set --addr "
+                    f"{quote_shell_word(login.address)}, kingbus source start"
                 ),
             ) from None
 
@@ -370,7 +386,8 @@ class SourceFailover:
                 await self._receiver.wait_until_suspended()
         except trio.TooSlowError:
             raise UnavailableError(
-                f"the receiver did not stop within {RECEIVER_STOP_SECONDS_MAX:.0f} s",
+                "the failover was cancelled: replication from the old source did not stop within "
+                f"{RECEIVER_STOP_SECONDS_MAX:.0f} s",
                 hint="repeating is safe",
             ) from None
         if stored.started:
@@ -416,7 +433,13 @@ class SourceFailover:
                 await trio.sleep(_POLL_SECONDS / 5)
             return []
         error = self._receiver.status().error
-        return [f"no session with {address} has begun yet: {error or 'see kingbus source status'}"]
+        return [
+            (
+                "the failover is recorded, but no session with "
+                f"{address} has begun replicating yet: "
+                f"{error or 'see kingbus source status'}"
+            )
+        ]
 
 
 def _login(
@@ -454,7 +477,10 @@ def _check_no_promotion_conflict(
     if request.promotion and (
         record.id != request.promotion or record.state not in _ACTIVE_PROMOTION_STATES
     ):
-        raise ConflictError("the promotion was called off", code=OTHER_PROMOTION)
+        raise ConflictError(
+            "the failover was cancelled, because the promotion was called off by another request",
+            code=OTHER_PROMOTION,
+        )
     if record.state == PROMOTION_CALLING_OFF or (
         record.state == PROMOTION_BEGUN and record.candidate != address
     ):
@@ -500,8 +526,10 @@ def _check_group_member_role(stored: SourceConfig, info: SourceInfo) -> None:
     better = list_members_with_role(info.group, role, stored)
     if better:
         raise ConflictError(
-            f"{info.address} is not a {role} of its replication group, as {better[0]} is",
-            hint="to allow that, stop the receiver and run: kingbus source set --follow any",
+            f"cannot fail over: {info.address} is not a {role} of its replication group, so the "
+            f"relay would move to {better[0]} at once",
+            hint="to replicate from any member of the group, stop replication and run: "
+            "kingbus source set --follow any",
         )
 
 
@@ -510,8 +538,18 @@ def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
     group.
     """
     if info.group is not None and info.group.is_outside:
-        return [f"{address}: {OUTSIDE_GROUP_REASON}. The relay follows it alone from now on"]
+        return [
+            (
+                f"{address}: {OUTSIDE_GROUP_REASON}. The relay follows only this server, not its "
+                "replication group, from now on"
+            )
+        ]
     if not info.read_only or (info.group is not None and info.group.members):
         return []
     promote = f"kingbus source failover --to {quote_shell_word(address)} --promote USER"
-    return [f"{address} is read-only. Promote it, unless that is in progress: {promote}"]
+    return [
+        (
+            f"{address} is read-only, but is now the relay's source. Promote it to accept writes, "
+            f"unless that is in progress: {promote}"
+        )
+    ]

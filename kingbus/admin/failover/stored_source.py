@@ -60,7 +60,11 @@ class StoredSource:
     def config(self) -> SourceConfig:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.addresses:
-            raise ConflictError("no source is stored", hint="store one first: kingbus source set")
+            raise ConflictError(
+                "this operation needs a source server, but no source is stored in the cluster's "
+                "configuration",
+                hint="configure a source server first: kingbus source set",
+            )
         return copy_protobuf_message(stored)
 
     def channel_name(self) -> str:
@@ -106,8 +110,8 @@ class StoredSource:
         CHANGE_PASSWORD_PATH,
         role=Role.OPERATE,
         summary="Change the password for the source",
-        description="The leader tries it at the present source first. If the source refuses it, "
-        "the stored one stays. Pulling is not interrupted.",
+        description="The leader first tests the new password on the current source. If the "
+        "source refuses it, the saved password is kept. Replication is not interrupted.",
         failures=(*CHANGE_ERROR_STATUSES, 502),
         dials=(),
     )

@@ -115,8 +115,9 @@ class SuspectServerOperations:
         "/instances/sighting",
         name="note_sighting",
         role=Role.OPERATE,
-        summary="Record a server's start, its flushing, and the settings that leave out rows",
-        description="The leader marks the server as suspect if rows may be missing there.",
+        summary="Report a database server's start time, flush settings and replication filters",
+        description="If the report shows that the server may have lost rows, the leader "
+        "marks it as suspect, which blocks its promotion.",
         reply=replies.SightingData,
     )
     async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
@@ -129,8 +130,9 @@ class SuspectServerOperations:
         "/instances/verification",
         name="record_verification",
         role=Role.OPERATE,
-        summary="Record the result of a comparison of two servers' rows",
-        description="Returns a sentence that says what was recorded.",
+        summary="Record the result of comparing the rows of two database servers",
+        description="Returns a sentence for the operator about what the comparison changed "
+        "in the servers' records.",
     )
     async def note_verification(self, request: schema.RecordVerification) -> str:
         self._check_suspects_supported()
@@ -150,8 +152,9 @@ class SuspectServerOperations:
         "PUT",
         "/binlog/syncer/reseeded",
         role=Role.OPERATE,
-        summary="Declare that a suspect server has all rows",
-        description="The relay does not check that; `instance verify` does.",
+        summary="Clear the mark that a database server may have lost rows",
+        description="The relay does not check that the server really has all rows; use "
+        "`kingbus instance verify` for that.",
         repeat=RepeatedRequestRule(refused=404),
     )
     async def note_reseeded(self, request: schema.NameServer) -> str:
@@ -162,7 +165,8 @@ class SuspectServerOperations:
                 describe_data_loss_risk(choice, identity) or get_table_filter_user(choice, identity)
             ):
                 raise NotFoundError(
-                    f"{identity} is not on record as suspect, or as a replica with --tables",
+                    f"nothing to clear: the server {identity} is not on record as suspect "
+                    "(possibly missing rows), or as a replica with --tables",
                     hint="kingbus instance list",
                 )
             if self._relay.state.choice is not None and choice.address:
@@ -177,7 +181,8 @@ class SuspectServerOperations:
     def _check_suspects_supported(self) -> None:
         if not self._records.can_record_row_loss:
             raise ConflictError(
-                "the relay has not pulled from a source yet, or a member is too old to record this",
+                "cannot record possible row loss: the relay has not pulled from a source yet, or "
+                "a node's kingbus version is too old",
                 hint="kingbus cluster upgrade-check",
             )
 

@@ -56,7 +56,7 @@ class ArchiveOperations:
         "/archive",
         name="archive",
         role=Role.READ,
-        summary="The archive as this node knows it; null where none is configured",
+        summary="Show the status of the binlog archive, or null if none is configured",
     )
     async def status(self) -> replies.ArchiveData | None:
         """Return the archive's status. The time up to which everything is archived comes from the
@@ -98,7 +98,7 @@ class ArchiveOperations:
         "POST",
         "/archive/verify",
         role=Role.OPERATE,
-        summary="Faults of the archive",
+        summary="Check the binlog archive's catalogue for faults",
         failures=(409, 503),
         changes_nothing=True,
     )
@@ -143,7 +143,10 @@ class ArchiveOperations:
         except ArchiveError as error:
             raise UnavailableError(str(error), hint=error.hint) from error
         if found is None:
-            raise NotFoundError(f"{request.file} is not in the archive, or has no such part")
+            raise NotFoundError(
+                f"the binlog file {request.file} is not in the archive, or has no chunk number "
+                f"{request.chunk}"
+            )
         return replies.VerifiedPartData(
             size=found.size, next_chunk=found.next_chunk, problem=found.problem or None
         )

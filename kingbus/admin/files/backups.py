@@ -88,8 +88,8 @@ class BackupOperations:
         "/backups",
         role=Role.OPERATE,
         summary="Register a backup",
-        description="The archive then keeps every file with transactions that the backup lacks. "
-        "A backup of the same name is replaced.",
+        description="The archive then keeps every binlog file that is needed to roll the "
+        "backup forward. A registered backup of the same name is replaced.",
         reply_from=_with_warning,
     )
     async def note(self, request: schema.NoteBackup) -> str:
@@ -100,15 +100,21 @@ class BackupOperations:
         except MalformedGtidSetError as error:
             raise BadRequestError(f"gtids must be a GTID set: {error}") from None
         if not gtids:
-            raise BadRequestError("gtids must be a GTID set: it is empty")
+            raise BadRequestError(
+                "gtids must be a GTID set with the backup's transactions, but it is empty"
+            )
         if not _gtid_origin_servers(gtids) & _gtid_origin_servers(state.executed):
             raise ConflictError(
-                "the backup has no transaction of this relay's source",
+                "the backup has no transaction of this relay's source, so it seems to come from "
+                "an unrelated server",
                 hint="kingbus source status shows what the relay has executed",
             )
         note = BackupNote(name=request.name, gtids=gtids.encode(), time=int(time.time()))
         if reason := describe_backup_limit(state.backups, note):
-            raise ConflictError(reason, hint="forget old ones: kingbus backup forget NAME")
+            raise ConflictError(
+                reason,
+                hint="unregister backups that are no longer needed: kingbus backup forget NAME",
+            )
         warning = await self._store_backup(note)
         _log.info("backup registered", backup=request.name)
         return warning

@@ -32,13 +32,19 @@ FILE_CLOSED_HTTP_HEADER: Final = "kingbus-file-closed"
 _BINARY_MEDIA_TYPE: Final = "application/octet-stream"
 
 IncludeGtidsParameter = Annotated[
-    bool, Query(description="false leaves out `previous_gtids`, which may be large")
+    bool,
+    Query(
+        description="set to false to omit each binlog file's `previous_gtids`, which may be large"
+    ),
 ]
 _EventPositionParameter = Annotated[
-    int, Query(alias="from", ge=0, description="where an event begins")
+    int, Query(alias="from", ge=0, description="the binlog position of the first event to list")
 ]
 _ByteOffsetParameter = Annotated[
-    int, Query(alias="from", ge=0, description="the first byte wanted")
+    int,
+    Query(
+        alias="from", ge=0, description="the offset in the binlog file of the first byte to return"
+    ),
 ]
 
 
@@ -62,7 +68,7 @@ class BinlogFiles:
         "GET",
         "/binlog/events",
         role=Role.REPLICATION,
-        summary="Events of a file of this node",
+        summary="List the events of a binlog file stored on this node",
         failures=(400, 404),
         is_large=True,
     )
@@ -86,11 +92,10 @@ class BinlogFiles:
         "GET",
         "/binlog/content",
         role=Role.REPLICATION,
-        summary="Bytes of a file of this node, as the source has them",
-        description="At most `limit` bytes from byte `from` on; fewer at the end of what is "
-        f"visible. `{FILE_SIZE_HTTP_HEADER}` tells how many there "
-        f"are, `{FILE_CLOSED_HTTP_HEADER}` whether no more "
-        "will come.",
+        summary="Download the raw bytes of a binlog file stored on this node",
+        description="Returns at most `limit` bytes from the offset `from` on, and never more "
+        f"than the last complete transaction. The header `{FILE_SIZE_HTTP_HEADER}` tells how "
+        f"many bytes the file has, and `{FILE_CLOSED_HTTP_HEADER}` whether the file is closed.",
         failures=(400, 404, 503),
         responses={200: {"content": {_BINARY_MEDIA_TYPE: {}}}},
     )

@@ -49,8 +49,8 @@ class PurgeOperations:
         "GET",
         PURGE_PATH,
         role=Role.READ,
-        summary="The replicas that a purge would cut off",
-        description="Takes the arguments of a purge, but purges nothing.",
+        summary="List the replicas that a purge would leave without binlog files they need",
+        description="A dry run: takes the same arguments as a purge, but removes no binlog files.",
         reply=list[replies.SeenReplicaData],
         failures=(400, 404, 503),
     )
@@ -84,8 +84,9 @@ class PurgeOperations:
         PURGE_PATH,
         role=Role.OPERATE,
         summary="Purge files on all members",
-        description="Purges files before `to`, or last written before the time `before`, but never "
-        "the open one or one that an attached replica is reading. The reply lists the files left.",
+        description="Purges the binlog files before the file `to`, or last written before "
+        "the time `before`, but never the open one or a file that a connected replica is "
+        "reading. The reply lists the remaining files.",
         failures=CHANGE_ERROR_STATUSES,
     )
     async def purge(
@@ -112,8 +113,9 @@ class PurgeOperations:
         "DELETE",
         "/replicas",
         role=Role.OPERATE,
-        summary="Forget a replica that will not return",
-        description="No files are kept for it any more. If it attaches again, it is known again.",
+        summary="Stop keeping binlog files for a replica that will not reconnect",
+        description="The cluster no longer keeps binlog files for this replica. If the "
+        "replica connects again, it is tracked again.",
         repeat=RepeatedRequestRule(refused=404),
     )
     async def forget_replica(self, request: schema.ForgetReplica, channel: str) -> str:

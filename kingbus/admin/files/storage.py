@@ -79,7 +79,7 @@ class StorageOperations:
         "/storage/hash",
         name="entries_hash",
         role=Role.READ,
-        summary="A hash over entries of this node's log",
+        summary="Compute a hash of a range of this node's Raft log entries",
         failures=(400, 404, 410),
         responses=_HTTP_410_RESPONSE_DOC,
     )
@@ -114,7 +114,9 @@ class StorageOperations:
         except StorageError as error:
             problem = str(error)
         except CompactedError:
-            raise GoneError(f"entry {index} was purged meanwhile") from None
+            raise GoneError(
+                f"cannot compute the hash: Raft log entry {index} was purged meanwhile"
+            ) from None
         self._log.check_headers_and_footers(first, index)
         return replies.HashData(
             from_index=first,
@@ -128,7 +130,7 @@ class StorageOperations:
         "GET",
         "/storage/state",
         role=Role.READ,
-        summary="The hash of the relay state at an index",
+        summary="Compute a hash of this node's replicated state at a Raft log index",
         failures=(400, 404, 410, 503),
         responses=_HTTP_410_RESPONSE_DOC,
     )
@@ -140,16 +142,19 @@ class StorageOperations:
         with trio.move_on_after(STATE_HASH_WAIT_SECONDS_MAX) as timeout:
             digest = await self._digest_at(index)
         if timeout.cancelled_caught:
-            raise UnavailableError(f"index {index} is not applied here yet")
+            raise UnavailableError(f"this node has not applied Raft log index {index} yet")
         if digest is None:
-            raise GoneError(f"index {index} was applied before its state was asked for")
+            raise GoneError(
+                f"cannot hash the state at Raft log index {index}, because this node has already "
+                "applied later entries"
+            )
         return replies.StateHashData(index=index, state_hash=digest)
 
     @Route(
         "POST",
         "/storage/entries",
         role=Role.ADMIN,
-        summary="Entries of this node's log, to repair another",
+        summary="Read Raft log entries from this node, to repair another node",
         failures=(400, 404, 409, 410),
         responses=_HTTP_410_RESPONSE_DOC,
         changes_nothing=True,
@@ -165,9 +170,11 @@ class StorageOperations:
             try:
                 return await self._runner(self._read, first, stop)
             except StorageError as error:
-                raise ConflictError(f"this node's own log is damaged there: {error}") from error
+                raise ConflictError(
+                    f"this node's own log is damaged at the requested Raft entries: {error}"
+                ) from error
             except (CompactedError, NotThereError):
-                raise GoneError(f"entry {first} is no longer in this node's log") from None
+                raise GoneError(f"Raft log entry {first} is no longer in this node's log") from None
 
     def _read(self, first: int, stop: int) -> list[replies.EntryData]:
         return [
@@ -183,9 +190,11 @@ class StorageOperations:
     def _check_entry_range_stored(self, first: int, last: int, end: int) -> None:
         if first < self._log.first_index():
             raise GoneError(
-                f"entry {first} was purged; the log begins at {self._log.first_index()}"
+                f"Raft log entry {first} was purged; on this node the log begins at "
+                f"{self._log.first_index()}"
             )
         if not first <= last <= end:
             raise NotFoundError(
-                f"entries {first} to {last} are not all here; the last one is {end}"
+                f"this node does not have all Raft log entries from {first} to {last}; its last "
+                f"entry is {end}"
             )

@@ -132,7 +132,10 @@ class AccessSettings:
         if not is_link and _is_for_other_origin(headers, host):
             return "requests from pages of other origins are refused"
         if self.hosts is not None and not _is_allowed_host_header(host, self.hosts):
-            return "this host name is not the admin API's; use its address"
+            return (
+                "the request's Host header is not a host name of this admin API; use the node's "
+                "IP address instead"
+            )
         return ""
 
     def holder(self, token: bytes) -> Caller | None:
@@ -186,7 +189,8 @@ def _reject_dialing_browser_link(
         return
     if parse_qs(query.decode("latin-1")).keys() & set(rule.dials or ()):
         raise ForbiddenError(
-            "a browser may not name a server to connect to",
+            "a browser may not send a request that makes this node connect to a database server "
+            "named in the URL",
             hint="use kingbus or curl; a script must not send a browser's User-Agent",
         )
 
@@ -266,7 +270,11 @@ class AccessMiddleware:
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("request failed", method=scope["method"], path=scope["path"])
             if not started:
-                await _send_json_error(note_start, 500, "internal error; see the log")
+                await _send_json_error(
+                    note_start,
+                    500,
+                    "internal error while handling the request; see this node's log for details",
+                )
 
     async def _check_and_serve(
         self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend
@@ -436,8 +444,9 @@ def _check_rights(caller: Caller, scope: AsgiScope, rule: AccessRule | None, bod
     _check_role(caller, scope["method"], rule)
     if caller.is_filtered and not (rule is not None and rule.of_no_table):
         raise ForbiddenError(
-            f"{caller.name} may see only its --tables, but this request could show other tables",
-            hint="use an account without --tables",
+            f"user {caller.name} may see only its --tables, but this request could show other "
+            "tables",
+            hint="repeat the request with an account that is not restricted by --tables",
         )
     if caller.channel and rule is not None:
         _check_caller_channel(caller, rule, scope["query_string"], body)
@@ -450,7 +459,10 @@ def _check_body_is_portable_json(body: bytes) -> None:
 
 def _check_role(caller: Caller, method: str, rule: AccessRule | None) -> None:
     if caller is READ_TOKEN and method not in READ_ONLY_HTTP_METHODS:
-        raise ForbiddenError("this token may only read")
+        raise ForbiddenError(
+            "this token may only read, so changes need the admin token or an account with a "
+            "higher role"
+        )
     needed = Role.READ if rule is None else rule.role
     if caller.role < needed:
         raise ForbiddenError(f"{caller.name} has the role {caller.role}, but this needs {needed}")
@@ -464,7 +476,8 @@ def _check_caller_channel(caller: Caller, rule: AccessRule, query: bytes, body: 
             return
         case "all":
             raise ForbiddenError(
-                f"{caller.name} is bound to channel {caller.channel}, but this concerns all"
+                f"user {caller.name} is bound to channel {caller.channel}, but this request "
+                "concerns all replication channels"
             )
         case "query":
             named = parse_qs(query.decode("latin-1"), keep_blank_values=True).get("channel", ())
@@ -476,7 +489,8 @@ def _check_caller_channel(caller: Caller, rule: AccessRule, query: bytes, body: 
             named = (fields.get("channel"),) if isinstance(fields, dict) else ()
     if set(map(str, named)) != {caller.channel}:
         raise ForbiddenError(
-            f"{caller.name} is bound to channel {caller.channel}",
+            f"user {caller.name} is bound to channel {caller.channel}, and may not access other "
+            "replication channels",
             hint=f"name that channel: --channel {caller.channel}",
         )
 

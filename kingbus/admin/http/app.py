@@ -188,7 +188,13 @@ def _install_error_handlers(app: FastAPI) -> None:
         )
 
     async def broken(_request: Request, _error: Exception) -> Response:
-        return JSONResponse({"message": "internal error; see the log"}, status_code=500)
+        return JSONResponse(
+            {
+                "message": "internal error while handling the request; "
+                "see this node's log for details"
+            },
+            status_code=500,
+        )
 
     app.add_exception_handler(KingbusError, refused)
     app.add_exception_handler(RequestValidationError, malformed)

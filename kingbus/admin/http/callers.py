@@ -141,7 +141,9 @@ class CallerAuthenticator:
         if not has_token and self._logins and not self._logins.have_administrator():
             hint = _NO_ADMINISTRATOR_HINT
         if scheme == b"bearer" and given:
-            raise UnauthorizedError("the token is wrong", hint=hint)
+            raise UnauthorizedError(
+                "authentication failed: the token is wrong for this admin API", hint=hint
+            )
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
 
     async def _cluster_authentication(self) -> Authentication:

@@ -183,7 +183,9 @@ class HttpConnection:
             _log.exception("request failed", method=scope["method"], path=scope["path"])
         if self._failure is not None:
             raise self._failure
-        await self._refuse(500, "internal error; see the log")
+        await self._refuse(
+            500, "internal error while handling the request; see this node's log for details"
+        )
         self._skip_unread_body()
 
     def _client_certificate_error(self) -> str:

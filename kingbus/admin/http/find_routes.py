@@ -52,7 +52,9 @@ file.
 
 _log = get_logger("admin")
 _SearchTextParameter = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]
-_TIME_QUERY_PARAMETER: Final = Query(max_length=100, description="UTC if it names no other zone")
+_TIME_QUERY_PARAMETER: Final = Query(
+    max_length=100, description="a date and time, read as UTC unless it names another time zone"
+)
 _SearchTimeParameter = Annotated[str, _TIME_QUERY_PARAMETER]
 
 
@@ -70,11 +72,13 @@ class BinlogSearchRoutes:
         "/binlog/find",
         role=Role.REPLICATION,
         summary="Search log and archive for transactions",
-        description='One JSON object per line: `{"found": …}` for each transaction, oldest first; '
-        '`{"read", "size"}` in bytes at intervals, and at the end `{"message", "is_cut", '
-        '"warning", "warnings"}`. `warnings` has the parts of `warning` as `{"code", "text"}`, '
-        f"with the codes {', '.join(f'`{code}`' for code in SearchWarningCode)}. "
-        "The last line repeats `connection`, which earlier versions ignore.",
+        description='The reply has one JSON object per line: `{"found": …}` for each '
+        'matching transaction, oldest first; `{"read", "size"}` at intervals, as '
+        'progress in bytes; and at the end `{"message", "is_cut", "warning", '
+        '"warnings"}`. `warnings` lists the parts of `warning` as `{"code", "text"}`, '
+        f"with the codes {', '.join(f'`{code}`' for code in SearchWarningCode)}. The last "
+        "line repeats the `connection` filter, so that a client can detect an older node "
+        "that ignored it.",
         responses={
             200: {"content": {NDJSON_MEDIA_TYPE: {}}},
             **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},
@@ -139,7 +143,10 @@ class _SearchReply(StreamedReply):
             return explain_receiver_lag(
                 receiver, until=until and until / MICROSECONDS_PER_SECOND, now=now()
             )
-        return "this node may be behind: no leader confirms that it has received everything"
+        return (
+            "the search may miss recent transactions: this node may be behind, and no leader "
+            "confirms that it is up to date"
+        )
 
     async def _open_log_for_search(self) -> tuple[ReadableBinlog, str]:
         """Open the binary log for a search, as the archived files followed by this node's own
@@ -162,7 +169,10 @@ class _SearchReply(StreamedReply):
                 found.relay
             ):
                 raise
-            return found.relay, f"only the log was searched, not the archive: {error}"
+            return found.relay, (
+                "transactions in purged binlog files may be missing, because only the log was "
+                f"searched, not the archive: {error}"
+            )
         if (
             found.archive
             and found.archive.catalogue.locked
@@ -223,4 +233,12 @@ class _SearchReply(StreamedReply):
             if not is_begun:
                 raise
             _log.exception("a search failed")
-            await send_lines([{"message": "internal error; see the log"}], is_last=True)
+            await send_lines(
+                [
+                    {
+                        "message": "internal error during the binlog search; "
+                        "see this node's log for details"
+                    }
+                ],
+                is_last=True,
+            )

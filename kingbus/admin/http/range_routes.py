@@ -58,10 +58,11 @@ class BinlogRangeRoutes:
         "GET",
         "/binlog/ranges",
         role=Role.REPLICATION,
-        summary="Parts of a file in log or archive",
-        description="`ranges` is `START-END,…` with rising positions of events. One JSON object "
-        'per line: `{"has_checksums", "created"}` of the file, then `{"data"}` in base64, and at '
-        'the end `{"message"}`.',
+        summary="Read byte ranges of a stored or archived binlog file",
+        description="`ranges` is a list `START-END,…` of ascending binlog event positions. "
+        'The reply has one JSON object per line: first the file\'s `{"has_checksums", '
+        '"created"}`, then the events as `{"data"}` in base64, and at the end '
+        '`{"message"}`.',
         responses=_OPENAPI_RESPONSES,
     )
     def ranges(
@@ -89,10 +90,13 @@ class BinlogRangeRoutes:
         "GET",
         "/binlog/since",
         role=Role.REPLICATION,
-        summary="The transactions from a position on that may change some tables",
-        description="`tables` is a list of patterns, or empty for all. It is no access control: "
-        'other transactions may be included. One JSON object per line: `{"has_checksums", "read", '
-        '"size"}` before each part, `{"data"}` in base64, and at the end `{"message"}`.',
+        summary="Stream the transactions after a position in the binlog that may change the "
+        "given tables",
+        description="`tables` is a list of table patterns, or empty for all tables. "
+        "Transactions on other tables may be included, so the list is not an access control. "
+        'The reply has one JSON object per line: `{"has_checksums", "read", "size"}` '
+        'before each chunk, the events as `{"data"}` in base64, and at the end '
+        '`{"message"}`.',
         responses=_OPENAPI_RESPONSES,
     )
     def since(
@@ -151,7 +155,8 @@ class _RangeReply(StreamedReply):
         readers: trio.Semaphore,
     ) -> None:
         busy = UnavailableError(
-            f"this node is busy with {CONCURRENT_RANGE_READERS_MAX} readers of transactions",
+            f"this node is busy with {CONCURRENT_RANGE_READERS_MAX} other requests that read "
+            "binlog transactions, which is the limit",
             hint="try again later, or ask another node",
         )
         super().__init__(places=readers, busy=busy, media_type=NDJSON_MEDIA_TYPE)

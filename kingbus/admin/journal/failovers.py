@@ -257,11 +257,14 @@ class PromotionJournal:
                 # writes stopped is unknown.
                 began_at = 0
         if not 0 < began_at <= ended_at:
-            return f"{record.candidate} takes writes since {end}; when writes stopped is not known"
+            return (
+                f"the new source {record.candidate} takes writes since {end}; when writes stopped "
+                "is not known, so the pause cannot be measured"
+            )
         seconds = math.ceil((ended_at - began_at) * 10) / 10
         return (
-            f"writes paused for at most {seconds:.1f} s, "
-            f"from {start} at {_format_time_in_tenths(began_at)} to {end}"
+            f"database writes paused for at most {seconds:.1f} s, from {start} at "
+            f"{_format_time_in_tenths(began_at)} to {end}"
         )
 
     def _last_line_for_step(self, record: Promotion, step: str) -> JournalLine | None:
@@ -295,12 +298,20 @@ def _promotion_step_subject(record: Promotion, step: str) -> str:
 def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
     record = found.record
     if not record.by_guard:
-        return [f"{record.candidate} is chosen by an operator"]
+        return [f"{record.candidate} is chosen by an operator as the new source"]
     if found.guards_reasons:
         return found.guards_reasons
     if found.leaders_reasons:
-        return [f"{each} (as the leader judges it)" for each in found.leaders_reasons]
-    return [f"{record.candidate} is chosen for reasons that only the guard's output shows"]
+        return [
+            f"{each} (as the leader judges it; the failover guard gave no reasons)"
+            for each in found.leaders_reasons
+        ]
+    return [
+        (
+            f"the new source {record.candidate} is chosen for reasons that only the guard's output "
+            "shows"
+        )
+    ]
 
 
 def _old_source_state(entry: Instance | None, seen: FormerSourceState) -> tuple[str, str]:
@@ -309,19 +320,19 @@ def _old_source_state(entry: Instance | None, seen: FormerSourceState) -> tuple[
     is unknown.
     """
     if entry is None:
-        return "removed", "was removed from the list of instances"
+        return "removed", "was removed from the list of database servers"
     if entry.role == ROLE_REPLICA:
         return _STATE_REJOINED, "has rejoined as a read-only replica"
     if entry.role == ROLE_SEEDING:
-        return "seeding", "is being rebuilt from a copy"
+        return "seeding", "is being rebuilt from a copy of another database server"
     if entry.role != ROLE_FORMER_SOURCE:
         return "", ""
     if entry.is_wiped:
-        return "wiped", "was wiped, and guards leave it alone"
+        return "wiped", "was wiped of its data, and the failover guards will not change it"
     if entry.held:
-        return "held", f"waits for an operator: {entry.held}"
+        return "held", f"cannot become a replica yet, and waits for an operator: {entry.held}"
     if seen == "down":
-        return "down", "is down, and has not rejoined"
+        return "down", "is down, and has not rejoined as a replica of the new source"
     return (
         (_STEP_SOURCE_FENCED, "is fenced: it is read-only, and no replica yet")
         if seen

@@ -31,7 +31,8 @@ class JournalReader:
         "/events",
         role=Role.READ,
         summary="What happened in the cluster",
-        description="The newest lines of the journal, oldest first; `after`: only later ids.",
+        description="Returns the newest entries of the event journal, oldest first. With "
+        "`after`, only later entries than the one with that id are returned.",
     )
     def events(
         self,

@@ -71,7 +71,11 @@ class RepairReporter:
     async def _receive_repair_report(self, caller: int, body: bytes) -> bytes:
         member = self._node.cluster.get(caller)
         if member is None or not self._node.leadership.is_ready:
-            raise CallRefusedError(503, "this member does not keep the journal")
+            raise CallRefusedError(
+                503,
+                "this node is not the leader, or does not know the sender, so it cannot record "
+                "the repair in the event journal",
+            )
         text = f"{member.name} {body.decode(errors='replace')}"
         self._heard.append(
             Observation(kind=KIND_REPAIR, subject=member.name, state="repaired", text=text)

@@ -71,7 +71,8 @@ class Webhook:
             yield Problem(
                 code=OTHER,
                 text=f"events.webhook: {self._origin} does not accept events: {self._problem}",
-                action="check the program at that URL, and events.token-file",
+                action="check the program that receives the webhook, and the token in "
+                "events.token-file",
                 advice="check the program at that URL, and events.token-file. The leader tries "
                 "again at least once a minute; meanwhile `kingbus events` shows the events",
             )

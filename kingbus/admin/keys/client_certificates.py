@@ -79,7 +79,8 @@ def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> 
     if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
         raise ConflictError(
             f"{CERTIFIED_CLIENT_NAMES_MAX} other names have valid certificates, which is the limit",
-            hint="certificates with a shorter --ttl expire sooner; to list them: kingbus ca issued",
+            hint="revoke unneeded client certificates, or issue them with a shorter --ttl; "
+            "to list them: kingbus ca issued",
         )
     # Only one expiry time is stored per client name. Keep the latest, because an earlier
     # certificate for this name from the current CA may outlive the new certificate.

@@ -120,7 +120,7 @@ class KeyRotationOperations:
         if lineage is None:
             raise UnavailableError(
                 "this node does not have the cluster key yet",
-                hint="a new cluster has one when a majority of its members run",
+                hint="a new cluster creates its key as soon as a majority of its nodes are running",
             )
         drawn = self._relays.state.drawn_identity
         return replies.AuthorityData(
@@ -130,7 +130,12 @@ class KeyRotationOperations:
             former=[ssl.DER_cert_to_PEM_cert(each.certificate) for each in lineage.former],
         )
 
-    @Route("GET", _CERTIFICATES_PATH, role=Role.READ, summary="The clients with certificates")
+    @Route(
+        "GET",
+        _CERTIFICATES_PATH,
+        role=Role.READ,
+        summary="List the clients that have valid or revoked TLS certificates",
+    )
     def certificates(self) -> list[replies.ClientCertificateData]:
         return list_client_certificates(self._relays.state.cluster_key)
 
@@ -138,7 +143,7 @@ class KeyRotationOperations:
         "GET",
         "/cluster/key",
         role=Role.READ,
-        summary="The id of the cluster key, and the members that a change of it waits for",
+        summary="Show the cluster key's id, and the nodes that a key rotation is waiting for",
     )
     def key_status(self) -> replies.ClusterKeyData:
         key = self._relays.state.cluster_key or ClusterKey()
@@ -178,8 +183,8 @@ class KeyRotationOperations:
         "/cluster/key/rotate",
         role=Role.ADMIN,
         summary="Replace the cluster key",
-        description="The secrets in the log are sealed with the new one. Members that are down get "
-        "it when they return.",
+        description="The secrets in the Raft log are re-encrypted with the new key. Nodes "
+        "that are down receive the key when they return.",
         body_is_optional=True,
         reply=replies.RotatedKeyData,
         failures=(409, 503),
@@ -201,14 +206,17 @@ class KeyRotationOperations:
             key = await self.keys.prepare_next_key()
             if key.key_id == announced.key_id:
                 raise ConflictError(
-                    f"the first key in cluster-key-file is {key.key_id}, which is in use",
-                    hint="add a new key at the top of that file, on every member",
+                    "there is no new key to rotate to: the first key in cluster-key-file is "
+                    f"{key.key_id}, which is in use already",
+                    hint="add a new key at the top of cluster-key-file on every node",
                 )
             lacking = members_without_key(key.key_id, self._node.cluster, self._relays.state)
             if self.keys.is_configured and lacking:
                 raise ConflictError(
-                    f"{', '.join(lacking)}: key {key.key_id} is not in cluster-key-file there",
-                    hint="add it above the present one, then run: kingbus config reload",
+                    f"some nodes lack the new cluster key. {', '.join(lacking)}: key {key.key_id} "
+                    "is not in cluster-key-file there",
+                    hint="on these nodes, add the new key at the top of cluster-key-file, "
+                    "then run: kingbus config reload",
                 )
             change = key.announce_as_replacement(former, handed=not self.keys.is_configured)
             change.generation = announced.generation
@@ -240,8 +248,9 @@ class KeyRotationOperations:
         "POST",
         "/cluster/ca/rotate",
         role=Role.ADMIN,
-        summary="Issue new certificates for the members",
-        description="Earlier ones are refused.",
+        summary="Issue new TLS certificates for all cluster nodes",
+        description="Rotates the cluster's certificate authority. Afterwards, nodes refuse "
+        "each other's earlier certificates.",
         body_is_optional=True,
         reply=replies.RotatedAuthorityData,
         failures=(409, 503),
@@ -278,9 +287,10 @@ class KeyRotationOperations:
         name="issue_certificate",
         role=Role.ADMIN,
         summary="Issue a certificate for a client",
-        description="The key stays with the client. The certificate fulfils an account's REQUIRE "
-        "X509. At the admin API, it stands for the password of an account of its name that has no "
-        "such requirement.",
+        description="The client keeps its private key and sends only the public key. The "
+        "certificate satisfies an account's REQUIRE X509. At the admin API, it also replaces "
+        "the password of the account with the same name, unless that account has such a "
+        "requirement.",
         reply=replies.IssuedCertificateData,
     )
     async def issue(self, request: schema.IssueCertificate) -> dict[str, Any]:
@@ -304,8 +314,8 @@ class KeyRotationOperations:
         name="revoke_certificate",
         role=Role.ADMIN,
         summary="Revoke the certificates of a client",
-        description="Revokes those of this name that the cluster has issued until now, and ends "
-        "connections that use them.",
+        description="Revokes all certificates that the cluster has issued to this client "
+        "name so far, and closes the connections that use them.",
         reply=list[replies.ClientCertificateData],
     )
     async def revoke(self, request: schema.RevokeCertificate) -> list[dict[str, Any]]:
@@ -413,10 +423,12 @@ class KeyRotationOperations:
         if lacking := self._members_not_using(announced.key_id):
             yield Problem(
                 code=OTHER,
-                text=f"{', '.join(lacking)}: no new cluster key yet; "
-                "certificates of the former one stay valid until then",
+                text=f"the key rotation is waiting for {', '.join(lacking)}: no new cluster "
+                "key yet on these nodes, so certificates derived from the former key stay "
+                "valid",
                 action=f"bring {', '.join(lacking)} back",
-                advice="bring these members back, or remove those that are gone for good: "
+                advice="restart these nodes so that they get the new key, or remove the "
+                "nodes that are gone for good: "
                 + ", ".join(
                     f"`kingbus member remove {format_shell_arguments(each)}`" for each in lacking
                 ),
@@ -436,8 +448,9 @@ class KeyRotationOperations:
         if announced.former_id:
             lacking = ", ".join(self._members_not_using(announced.key_id)) or "the leader"
             raise ConflictError(
-                f"the last change of the cluster key is not complete: it waits for {lacking}",
-                hint="start these members, or remove them",
+                "cannot start another rotation: the last change of the cluster key is not "
+                f"complete, and waits for {lacking}",
+                hint="start the nodes that lack the new key, or remove them from the cluster",
             )
         return announced
 
@@ -499,8 +512,10 @@ def _check_client_certs_survive(
     ended = invalid_after_next_rotation(announced)
     if ended and not request.force:
         raise ConflictError(
-            f"this would end the certificates of clients: {_format_names(ended)}",
-            hint="--force ends them; to issue new ones first: kingbus ca issue NAME",
+            "the rotation was refused, because it would end the certificates of clients: "
+            f"{_format_names(ended)}",
+            hint="use --force to invalidate these client certificates, or first issue new "
+            "ones: kingbus ca issue NAME",
         )
 
 
@@ -519,8 +534,10 @@ def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> Revoked
     found = next((each for each in revoked if each.changes >= CA_ROTATIONS_MAX), None)
     if found is None:
         raise ConflictError(
-            f"the certificates of {REVOKED_MAX} names are revoked",
-            hint="run `kingbus ca rotate` twice: this ends all earlier certificates, unless a file "
-            "still names the former authority",
+            f"cannot revoke another client: the certificates of {REVOKED_MAX} names are revoked "
+            "already, which is the limit",
+            hint="to make room, run `kingbus ca rotate` twice. This invalidates all earlier "
+            "client certificates, unless a configured CA file still trusts the former "
+            "authority",
         )
     return found

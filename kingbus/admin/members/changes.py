@@ -96,7 +96,7 @@ class MemberOperations:
         "GET",
         "/cluster",
         role=Role.READ,
-        summary="The members and who leads",
+        summary="List the cluster's members, and show which is the leader",
         of_no_channel=True,
         of_no_table=True,
     )
@@ -130,7 +130,8 @@ class MemberOperations:
         for each in self._source_problems():
             if each.code in LOGIN_REFUSAL_CODES:
                 raise ConflictError(
-                    f"{self._name} must keep leading, because {each.text}", hint=each.advice
+                    f"the node {self._name} must keep leading the cluster, because {each.text}",
+                    hint=each.advice,
                 )
 
     def _with_callers_host(self, request: schema.AddMember, call: Call) -> schema.AddMember:
@@ -299,7 +300,8 @@ class MemberOperations:
         "POST",
         "/members/replace",
         role=Role.ADMIN,
-        summary="Replace a member by an empty node of its name, or a voter by another member",
+        summary="Replace a cluster member with an empty node of the same name, or with "
+        "another node",
         reply=list[replies.MemberData],
         failures=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
@@ -378,6 +380,7 @@ def _check_requested_join_role(request: schema.AddMember, known: Member) -> None
         raise ConflictError(f"member {known.name} {is_now}", hint="join without --learner")
     if request.promote and known.learner and not known.promote:
         raise ConflictError(
-            f"member {known.name} is already a learner, and will stay one",
-            hint="join with --learner; it may be promoted afterwards",
+            f"member {known.name} is already a learner (without a vote), and was not added to "
+            "become a voter",
+            hint="join with --learner; the node can be promoted to a voter afterwards",
         )

@@ -139,7 +139,9 @@ class JoinTokens:
             expires=now + request.ttl,
         )
         if reason := describe_join_token_limit(self._relays.state, token):
-            raise ConflictError(reason, hint="revoke some: kingbus token revoke ID")
+            raise ConflictError(
+                reason, hint="revoke join tokens that are no longer needed: kingbus token revoke ID"
+            )
         await self._propose_join_token(token)
         _log.info("join token created", id=token.id, learner=token.learner)
         return {
@@ -172,7 +174,7 @@ class JoinTokens:
         "POST",
         JOIN_PATH,
         role=Role.NONE,
-        summary="The cluster's authority and members, for a node with a join token",
+        summary="Give a joining node the cluster's CA certificate and peer URLs",
         description="Needs no credentials: the reply has no secret, and the node verifies it by "
         "the fingerprint in its token.",
         reply=replies.IntroductionData,

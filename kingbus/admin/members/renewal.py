@@ -77,9 +77,8 @@ class MemberReplacement:
                 if not urls:
                     raise GoneError(
                         f"member {request.name!r} was removed, so its peer URL is unknown",
-                        hint="give it: kingbus member replace "
-                        f"{format_shell_arguments(request.name)} "
-                        "--peer-url URL",
+                        hint="repeat the command with the node's peer URL: kingbus member "
+                        f"replace {format_shell_arguments(request.name)} --peer-url URL",
                     )
                 new = await self._add(request.name, urls, admin_urls, votes=not request.learner)
                 await self._copy_listener_configs(former_id, new)
@@ -147,8 +146,9 @@ class MemberReplacement:
                     await node.next_round()
                 return
         raise ConflictError(
-            f"{member.name} is up, and replacing it would give up its copy of the log",
-            hint="if its data is damaged, stop it first",
+            f"{member.name} is up, and replacing it with an empty node would discard its copy of "
+            "the Raft log",
+            hint="if the node's data is damaged, stop the node and repeat `kingbus member replace`",
         )
 
     async def _copy_listener_configs(self, old_id: int, new: Member) -> None:

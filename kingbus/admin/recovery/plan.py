@@ -100,7 +100,9 @@ class PlanRecovery(OfChannel):
         if (self.backup_gtids is None) == (not self.backup_file):
             raise ValueError("give either backup_gtids or backup_file with backup_position")
         if sum(each is not None for each in (self.before, self.after, self.until)) != 1:
-            raise ValueError("give one of before, after and until")
+            raise ValueError(
+                "the recovery needs exactly one target: give one of before, after and until"
+            )
         try:
             _ = self.listener and Address.parse(self.listener)
         except ValueError as error:

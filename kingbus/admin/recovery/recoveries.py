@@ -91,7 +91,10 @@ class RecoveryRecords:
     def _require_recovery_user(self, name: str) -> User:
         user = self._relays.state.users.get(name)
         if user is None or not user.HasField("end"):
-            raise NotFoundError(f"no such recovery: {name}", hint="see kingbus recover list")
+            raise NotFoundError(
+                f"no such recovery: {name}",
+                hint="to see the existing point-in-time recoveries: kingbus recover list",
+            )
         return user
 
     @LeaderCall("POST", STORE_RECOVERY_PATH)
@@ -108,7 +111,8 @@ class RecoveryRecords:
                 raise ConflictError(f"user {user.name} exists already")
             if stored is None and len(list(recoveries(users))) >= RECOVERIES_MAX:
                 raise ConflictError(
-                    f"there may be {RECOVERIES_MAX} recoveries at most",
+                    f"cannot begin another point-in-time recovery: there may be {RECOVERIES_MAX} "
+                    "recoveries at most",
                     hint="see kingbus recover list, and kingbus recover remove",
                 )
             if stored != user:
@@ -134,7 +138,8 @@ class RecoveryRecords:
         PATH,
         role=Role.OPERATE,
         summary="Remove a recovery",
-        description="Its user is dropped, and the user's connections end.",
+        description="The temporary user of the point-in-time recovery is dropped, and its "
+        "connections are closed.",
         repeat=RepeatedRequestRule(refused=404),
     )
     async def remove(self, request: schema.NameRecovery) -> str:
@@ -176,7 +181,8 @@ class RecoveryOperations:
         name="plan",
         role=Role.REPLICATION,
         summary="Plan a recovery from a backup to a chosen end",
-        description="Uses this node's log and archive; changes nothing.",
+        description="The plan is computed from this node's binlog files and the archive. "
+        "Nothing is changed.",
         failures=CHANGE_ERROR_STATUSES,
         changes_nothing=True,
         is_large=True,
@@ -211,10 +217,10 @@ class RecoveryOperations:
         "POST",
         PATH,
         role=Role.OPERATE,
-        summary="Let a restored server replicate up to a chosen end",
-        description="Creates a user that sees the log as it was right before or after a "
-        "transaction, or at a time: complete transactions, and never anything later. The password "
-        "is shown only once.",
+        summary="Let a restored server replicate up to a chosen transaction or time",
+        description="Creates a replication user that sees the binary log as it was right "
+        "before or after a transaction, or at a given time. The user receives only complete "
+        "transactions, and never any later ones. The password is shown only once.",
         failures=CHANGE_ERROR_STATUSES,
     )
     async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
@@ -224,8 +230,10 @@ class RecoveryOperations:
         found = await self._end(request)
         if request.empties and self._channel(request.channel).relay.state.flavor != MARIADB:
             raise ConflictError(
-                "empties is only for MariaDB",
-                hint="commit an empty transaction for each of them on the server",
+                "the option `empties` (sending empty transactions in place of skipped ones) is "
+                "only for MariaDB",
+                hint="on MySQL, commit an empty transaction on the restored server for each "
+                "GTID to skip",
             )
         end = found.end
         left_out = decode_gtids_from_request(request.without)

@@ -182,7 +182,9 @@ class LeaderForwarding:
             except ProposalLostError as error:
                 if error.outcome_known:
                     return False, None
-                raise _OutcomeUnknownError(f"the outcome is unknown: {error}") from error
+                raise _OutcomeUnknownError(
+                    f"the request may or may not have taken effect; the outcome is unknown: {error}"
+                ) from error
             return True, data
         if not status.leader_id:
             return False, None
@@ -281,10 +283,15 @@ class LeaderForwarding:
                 applied = True
                 nursery.cancel_scope.cancel()
         if not applied and is_read:
-            raise UnavailableError("this node is behind the leader", hint="ask another member")
+            raise UnavailableError(
+                "this node is behind the leader in applying the Raft log, and cannot answer with "
+                "current data",
+                hint="ask another member",
+            )
         if not applied:
             raise UnavailableError(
-                f"the change succeeded, but this node has not applied index {index} yet",
+                "the change succeeded on the leader, but this node has not applied its Raft log "
+                f"entry {index} yet",
                 hint="repeating is safe",
             )
 
@@ -337,7 +344,10 @@ class LeaderForwarding:
         if name and not operation.takes_channel:
             raise BadRequestError(f"{method} {path} takes no channel")
         if operation.takes_channel and self._has_identity and not await self._has_identity():
-            raise UnavailableError("the cluster is still starting", hint="repeating is safe")
+            raise UnavailableError(
+                "the cluster is still starting, and has not generated its server id and UUID yet",
+                hint="repeating is safe",
+            )
         # Look up the channel first, so that an unknown channel is reported before a malformed body.
         self._channel(name)
         request = validated(operation.body, body) if operation.body is not None else None
@@ -366,5 +376,7 @@ def _split_channel_from_body(body: object) -> tuple[str, object]:
     rest = dict(body)
     name = rest.pop("channel")
     if not isinstance(name, str):
-        raise BadRequestError("channel must be text")
+        raise BadRequestError(
+            "the field `channel` must be text, namely the name of a replication channel"
+        )
     return name, rest

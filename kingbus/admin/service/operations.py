@@ -325,7 +325,9 @@ class Operations:
 
     def _require_storage_operations(self, _channel: str) -> StorageOperations:
         if self._services.storage is None:
-            raise ConflictError("the log of this node is not open")
+            raise ConflictError(
+                "cannot inspect Raft entries, because the log of this node is not open"
+            )
         return self._services.storage
 
 

@@ -268,7 +268,14 @@ class SqlAdministration:
                 unknown_log_file() if status_of(error) == 404 else internal_error(str(error))
             ) from error
         return [
-            (1105, f"replica {each['host']} {each['uuid']} needs purged files and is cut off")
+            (
+                1105,
+                (
+                    f"after this purge, replica {each['host']} "
+                    f"{each['uuid']} needs purged files and "
+                    "is cut off from replication"
+                ),
+            )
             for each in lost[:SQL_NOTES_MAX]
         ]
 

@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 
 _BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
     code="request-failed",
-    text="its log was not read in time, so it is unknown how far members are behind",
+    text="this member's Raft log was not read in time, so it is unknown how far the other "
+    "members are behind",
     action="check the disk of this member",
 )
 STATUS_RPC_METHOD: Final = "status"
@@ -277,7 +278,7 @@ class ClusterStatus:
         try:
             return await trio.to_thread.run_sync(MemberAnswer.model_validate_json, reply.body)
         except ValidationError:
-            return "its answer is malformed"
+            return "this member's status report is malformed"
 
     def _members(
         self, answers: Mapping[int, "MemberAnswer | str"]
@@ -287,7 +288,9 @@ class ClusterStatus:
         servers, announced = state.servers, state.members
         found = []
         for member in sorted(self._node.cluster, key=lambda each: each.name):
-            answer = answers.get(member.id, "it has just joined")
+            answer = answers.get(
+                member.id, "this member has just joined, and was not asked for its status yet"
+            )
             report = answer if isinstance(answer, MemberAnswer) else None
             peer, server = status.peers.get(member.id), servers.get(member.id)
             link = peer.facts if peer is not None else None

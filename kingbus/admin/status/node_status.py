@@ -28,7 +28,11 @@ from kingbus.relay.relays import Relays
 
 _LAG_CALL_SECONDS_MAX: Final = 2.0
 _LagLimitParameter = Annotated[
-    str | None, Query(description="503 when further behind the source than this")
+    str | None,
+    Query(
+        description="answer with status 503 if this node lags behind the source by more than "
+        "this duration"
+    ),
 ]
 
 
@@ -91,7 +95,8 @@ class NodeOperations:
         "/config/reload",
         role=Role.OPERATE,
         summary="Read this node's password files again",
-        description="The reply has a sentence for each password that is not used.",
+        description="The reply lists a warning for each password in the files that does not "
+        "take effect.",
         failures=(400,),
     )
     async def reload(self) -> list[str]:
@@ -102,7 +107,7 @@ class NodeOperations:
         "GET",
         "/health",
         role=Role.NONE,
-        summary="Whether this process works",
+        summary="Check whether this node's process is healthy",
         failures=(503,),
         of_no_channel=True,
     )
@@ -120,7 +125,7 @@ class NodeOperations:
         "GET",
         "/ready",
         role=Role.NONE,
-        summary="Whether replicas should be here",
+        summary="Check whether this node is ready to serve replicas",
         failures=(404, 503),
         of_no_channel=True,
     )
@@ -156,11 +161,17 @@ class NodeOperations:
                 "this node does not know the cluster's members yet", code=CATCHING_UP
             )
         if status.is_installing:
-            return UnavailableError("this node is installing a snapshot", code=CATCHING_UP)
+            return UnavailableError(
+                "not ready for replicas: this node is installing a snapshot from the leader",
+                code=CATCHING_UP,
+            )
         if self._health.damage():
             return UnavailableError("this node's log is damaged", hint="kingbus status")
         if reason := self._health.disk_fault():
-            return UnavailableError(f"{reason}; this node still serves the data that it has")
+            return UnavailableError(
+                f"{reason}; this node stores no new transactions, but still serves replicas the "
+                "binary log that it has"
+            )
         if not self._node.lag.now().has_caught_up:
             return UnavailableError(
                 "this node has not caught up with the leader",
@@ -192,7 +203,7 @@ class NodeOperations:
                 raise UnavailableError("the lag behind the source is unknown")
             if lag > lag_seconds_max:
                 raise UnavailableError(
-                    f"{lag:.0f} s behind the source; the limit is {lag_seconds_max:g}"
+                    f"this node is {lag:.0f} s behind the source; the limit is {lag_seconds_max:g}"
                 )
         return replies.HealthData(
             role=status.role, leader=schema.member_id_text(status.leader_id), lag_seconds=lag

@@ -70,7 +70,7 @@ def mixed_auth_warning(members: Mapping[str, AdminApiAuthState | None]) -> str:
     if not named or "protected" not in members.values():
         return ""
     return (
-        "only some members require credentials: requests need no token or account at "
-        f"{', '.join(named)}, but will once all members are upgraded; "
+        "only some members require credentials for the admin API: requests need no token or "
+        f"account at {', '.join(named)}, but will need one once all members are upgraded; "
         f"{PROBLEM_KINDS_BY_CODE['auth-mixed'].advice}"
     )

@@ -54,8 +54,9 @@ def check_total_table_list_size(users: Iterable[User]) -> None:
         > ALL_TABLE_LISTS_BYTES_MAX
     ):
         raise ConflictError(
-            f"the tables of all users together may take {ALL_TABLE_LISTS_BYTES_MAX} bytes at most",
-            hint="name whole databases: DB.*",
+            f"the --tables lists of all users together may take {ALL_TABLE_LISTS_BYTES_MAX} bytes "
+            "at most",
+            hint="shorten --tables by naming whole databases instead of single tables: DB.*",
         )
 
 
@@ -66,15 +67,15 @@ def check_rights_allow_capture(user: User) -> None:
     beyond = set(user.rights) - {REPLICATION, MONITOR}
     if user.tables and beyond:
         raise ConflictError(
-            f"user {user.name} cannot have both --tables and the right {min(beyond)}, "
-            "with which it could learn about other tables",
-            hint="use a separate user for that",
+            f"user {user.name} cannot have both --tables and the right {min(beyond)}, because "
+            "that right would reveal other tables",
+            hint="create one user with --tables, and a separate user with that right",
         )
     if user.HasField("queries") and (beyond := beyond - {PROCESS}):
         raise ConflictError(
             f"user {user.name} cannot have both --queries-as and the right {min(beyond)}: "
-            "statements that are meant for the relay would run at the source",
-            hint="use a separate user for that",
+            "administrative statements meant for the relay would be forwarded to the source",
+            hint="create one user with --queries-as, and a separate user with that right",
         )
 
 
@@ -86,9 +87,10 @@ def check_no_shared_source_account(users: Iterable[User], channel: int, receiver
     for user in users:
         if receiver and user.queries.user == receiver and user.channel in {0, channel}:
             raise ConflictError(
-                f"the receiver and the statements of user {user.name} cannot share the source's "
-                f"account {receiver}: a client could end the dump or change the password",
-                hint="create another account at the source",
+                f"replication and the forwarded queries of user {user.name} cannot share the "
+                f"source's account {receiver}: a client could kill the relay's connection or "
+                "change its password",
+                hint="create a separate account on the source server for --queries-as",
             )
 
 
@@ -105,8 +107,9 @@ def shadowed_user_error(name: str) -> ConflictError:
     user with `--tables` or `--queries-as`.
     """
     return ConflictError(
-        f"user {name} cannot both be a listener's own and have --tables or --queries-as",
-        hint="use a separate user for that",
+        f"user {name} cannot both be a listener's own account (created by `server start`) and "
+        "have --tables or --queries-as",
+        hint="use different user names for `server start` and for --tables or --queries-as",
     )
 
 
@@ -121,8 +124,8 @@ def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iter
         )
     if user.tables and user.queries_as:
         yield (
-            f"--tables limits dumps, not queries: at the source, grant {user.queries_as} only "
-            "these tables"
+            "--tables limits only the binlog stream, not forwarded queries: at the source, grant "
+            f"{user.queries_as} only these tables"
         )
 
 

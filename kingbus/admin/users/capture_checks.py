@@ -73,7 +73,10 @@ def _unmatched_pattern_warnings(
 ) -> Iterator[str]:
     yield from sorted({patterns.case_error(*name) for name in names} - {""})[:_CASE_ERRORS_MAX]
     if unmatched := patterns.unmatched(names) + patterns.unmatched_exclusions(names):
-        yield f"--tables {escape_and_truncate(','.join(unmatched), 1000)} matches no table {where}"
+        yield (
+            f"the pattern in --tables {escape_and_truncate(','.join(unmatched), 1000)} matches no "
+            f"table {where}"
+        )
 
 
 async def _warnings_from_source(

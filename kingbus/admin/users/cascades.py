@@ -29,9 +29,9 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
             for names in zip(*outward, strict=True)
         )
         yield (
-            f"foreign keys may cascade to {children} from other tables, and the log lacks the "
-            f"rows that a cascade changes: for a replica, add {parents} to --tables"
-            f"{_exclusion_advice(patterns)}"
+            f"foreign keys may cascade to {children} from tables outside --tables, and the binary "
+            f"log lacks the rows that a cascade changes: for a replica, add {parents} to "
+            f"--tables{_exclusion_advice(patterns)}"
         )
 
 
@@ -55,7 +55,11 @@ def _exclusion_advice(patterns: TablePatterns) -> str:
     """Return the extra advice to remove excluding `!` patterns from `--tables`, because adding a
     table does not help while a pattern excludes it.
     """
-    return ", and remove any exclusion that matches them" if patterns.exclusions else ""
+    return (
+        ", and remove any exclusion (a ! pattern) that matches those tables"
+        if patterns.exclusions
+        else ""
+    )
 
 
 def _table_is_listed_sql(patterns: TablePatterns, *columns: str) -> str:

@@ -190,7 +190,11 @@ class UserRecords:
         """
         announced = self._relays.state.cluster_key
         if announced is not None and announced.key_id != account.password.key_id:
-            raise UnavailableError("the cluster key has just changed", hint="repeating is safe")
+            raise UnavailableError(
+                "the user was not saved, because the cluster's encryption key was rotated while "
+                "the password was being encrypted",
+                hint="repeating is safe",
+            )
 
     async def reencrypt_source_passwords(self) -> None:
         """Re-encrypt the passwords of the users' source accounts with the current cluster key."""
@@ -263,7 +267,13 @@ class UserOperations:
         self._keys = keys
         self._store_server = store_server
 
-    @Route("GET", "/users", name="list_users", role=Role.ADMIN, summary="Who may log in")
+    @Route(
+        "GET",
+        "/users",
+        name="list_users",
+        role=Role.ADMIN,
+        summary="List the users that may log in",
+    )
     def all(self, channel: ChannelName = "") -> list[replies.UserData]:
         """List the users that may log in, sorted by name. With a channel, list only the users bound
         to it.
@@ -329,7 +339,8 @@ class UserOperations:
         if stored is None and request.role is not None:
             raise ConflictError(
                 f"user {account.name} is a listener's own",
-                hint="its rights change when the listener is started again",
+                hint="this user's rights change only when the port for replicas is started "
+                "again with `kingbus server start`",
             )
         captured = await self._build_capture_fields(request, account.name, stored or User())
         if request.all_tables:
@@ -395,7 +406,8 @@ class UserOperations:
             user = request.queries_as or stored.queries.user
             if not user:
                 raise BadRequestError(
-                    f"user {name} has no account at the source for this password",
+                    f"a password for forwarded queries was given, but user {name} has no account "
+                    "at the source to use it with",
                     hint="name one: --queries-as SOURCE_USER",
                 )
             sealed = (await self._keys.wait()).seal(

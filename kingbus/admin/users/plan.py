@@ -75,12 +75,13 @@ def _check_users_are_editable(state: RelayState, order: schema.ChangeUsers) -> N
         if user.key in owned and order.action != "password":
             raise ConflictError(
                 f"user {user.name} is a listener's own",
-                hint="its rights change when the listener is started again",
+                hint="this user's rights change only when the port for replicas is started "
+                "again with `kingbus server start`",
             )
         stored = state.users.get(user.key)
         if stored is not None and stored.HasField("end") and order.action != "drop":
             raise ConflictError(
-                f"user {user.name} belongs to a recovery and cannot be changed",
+                f"user {user.name} belongs to a point-in-time recovery and cannot be changed",
                 hint="start another recovery",
             )
 
@@ -116,11 +117,15 @@ def _plan_user_creation(
         )
         raise ConflictError(
             f"user {', '.join(map(_format_account_key, taken))} exists already",
-            hint=f"for another password: kingbus user set {arguments}" if is_settable else "",
+            hint=f"to give the existing user a new password: kingbus user set {arguments}"
+            if is_settable
+            else "",
         )
     new = [user for key, user in requested.items() if key not in taken and key not in done]
     if len(state.users) + len(new) > USERS_MAX:
-        raise ConflictError(f"there may be {USERS_MAX} users at most")
+        raise ConflictError(
+            f"cannot create more users: there may be {USERS_MAX} users at most in a cluster"
+        )
     return PlannedUserChange(changes=UserChanges(users=new) if new else None, left_out=taken)
 
 
@@ -212,7 +217,9 @@ def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
     except HostError as error:
         raise BadRequestError(str(error)) from None
     except (ValueError, VerifierError):
-        raise BadRequestError(f"user {given.name} has no usable verifier") from None
+        raise BadRequestError(
+            f"user {given.name} has no usable verifier (password hash) in the request"
+        ) from None
     return user
 
 
@@ -227,8 +234,10 @@ def remove_listener_users(
     for server in servers.values():
         if server.users and server.users[0].name in names:
             raise ConflictError(
-                f"the listener at {server.address} was started with user {server.users[0].name}",
-                hint="start it with another one first: kingbus server start --user",
+                f"cannot drop this user: the listener at {server.address} was started with user "
+                f"{server.users[0].name}",
+                hint="first restart that port for replicas with a different user: kingbus "
+                "server start --user",
             )
     return _edit_listener_users(
         servers, lambda users: [user for user in users if user.name not in names]

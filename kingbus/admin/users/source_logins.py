@@ -48,9 +48,9 @@ class SourceLoginChecker:
         "GET",
         "/users/source-logins",
         role=Role.READ,
-        summary="Whether the source accepts the accounts of --queries-as",
-        description="The node tries the stored accounts at the stored source. A result stands for "
-        f"{LOGIN_RESULT_CACHE_SECONDS:g} s.",
+        summary="Test whether the source accepts the users' --queries-as accounts",
+        description="This node logs in to the source with each saved --queries-as account. "
+        f"Results are cached for {LOGIN_RESULT_CACHE_SECONDS:g} s.",
     )
     async def source_logins(self) -> list[replies.SourceLoginData]:
         state = self._state()

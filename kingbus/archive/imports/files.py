@@ -231,7 +231,10 @@ def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents)
                 found.uuids[file.path.parent] = uuid
     if packed:
         more = and_more_suffix(len(packed) - 1)
-        found.notes.append(f"did not look into {packed[0]}{more}: unpack any binlog files in there")
+        found.notes.append(
+            f"did not search {packed[0]}{more}, whose archive format is not supported: unpack any "
+            "binlog files in there"
+        )
     if unread:
         more = f" (and {len(unread) - 1} more)" if len(unread) > 1 else ""
         found.notes.append(f"left out: {unread[0]}{more}")
@@ -327,10 +330,13 @@ def _read_first_events(file: FoundFile) -> FileHead:
         description = FormatDescription.decode(event)
         crc_bytes = description.crc_bytes
         if crc_bytes and not has_valid_crc(event):
-            raise MalformedEventError("the checksum of its first event is wrong")
+            raise MalformedEventError(
+                "the checksum of the file's FORMAT_DESCRIPTION event is wrong"
+            )
         if not header.log_pos and not header.flags & FLAG_RELAY_LOG:
             raise ImportRefusedError(
-                f"{file.shown} lacks its beginning", hint="fetch it again without --start-position"
+                f"{file.shown} lacks its beginning",
+                hint="fetch it again from the server with mysqlbinlog, without --start-position",
             )
         at = FIRST_EVENT_POSITION + header.size
         if (kind := type_at(at)) in {EventType.START_ENCRYPTION, PERCONA_START_ENCRYPTION}:

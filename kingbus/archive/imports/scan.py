@@ -140,7 +140,9 @@ def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
     meta, row = batch.meta, scan.row
     if meta.gap_before:
         start = meta.start_position - meta.gap_before
-        raise DamagedError(f"it lacks the events from position {start} to {meta.start_position}")
+        raise DamagedError(
+            f"the file lacks the events from position {start} to {meta.start_position}"
+        )
     if meta.HasField("file_start"):
         row.start.CopyFrom(meta.file_start)
     served = ServedBatch.of(b"", meta, memoryview(batch.packets))

@@ -76,11 +76,14 @@ def select_files_to_import(found: DirectoryContents, selection: Selection) -> li
         options = " or ".join(f"--server-id {id_}" for id_ in sorted(servers))
         raise ImportRefusedError(
             f"the files come from {len(servers)} servers: {named}",
-            hint=f"choose one with {options}; give them all if one server has changed its id",
+            hint=f"choose one server with {options}; give all of these options if a single "
+            "server has changed its server id",
         )
     files = _drop_duplicate_files(files, found.notes)
     if len(files) > 1 and _has_only_first_event(files[-1], files[-2]):
-        found.notes.append(f"left out {files.pop().shown}, which has only its first event")
+        found.notes.append(
+            f"did not import {files.pop().shown}, which contains only a FORMAT_DESCRIPTION event"
+        )
     return files
 
 
@@ -185,9 +188,15 @@ def _hint_with_alternatives(
 ) -> str:
     ways = [mend]
     if after:
-        ways.append(f"--first-file {quote_shell_word(after[0].shown)} imports what comes after")
+        ways.append(
+            f"--first-file {quote_shell_word(after[0].shown)} imports only the part that comes "
+            "after the gap or damaged file"
+        )
     if before:
-        ways.append(f"--last-file {quote_shell_word(before[-1].shown)} imports what comes before")
+        ways.append(
+            f"--last-file {quote_shell_word(before[-1].shown)} imports only the part that comes "
+            "before the gap or damaged file"
+        )
     return "; ".join(ways)
 
 
@@ -216,7 +225,8 @@ def _assign_server_names(scans: Sequence[Scan]) -> None:
     for scan, name in zip(scans, names, strict=True):
         if not (_BINLOG_NAME_PATTERN.fullmatch(name) and name.isprintable()):
             raise ImportRefusedError(
-                f"nothing shows what the server called {scan.file.shown}",
+                f"cannot determine the name that the binlog file {scan.file.shown} had on the "
+                "server",
                 hint="rename the file to its name on the server, such as binlog.000001",
             )
         scan.row.name = scan.row.served_name = name
@@ -245,7 +255,11 @@ def _find_gap_between(before: Scan, after: Scan, selection: Selection) -> Import
     if unknown or len(flavors) > 1:
         return ImportRefusedError(
             f"{both} come from two servers, or the binary log was reset between them"
-            + (f": the second does not know of {_abbreviate_gtids(unknown)}" if unknown else ""),
+            + (
+                f": the second file's list of previous GTIDs lacks {_abbreviate_gtids(unknown)}"
+                if unknown
+                else ""
+            ),
             hint=_SEPARATE_SERVERS_HINT,
         )
     lost = f", with the transactions {_abbreviate_gtids(missing)}" if missing else ""
@@ -323,10 +337,16 @@ def describe_import_caveats(scans: Sequence[Scan], indexed: Collection[str]) -> 
             proof = f"the GTIDs of {following.file.shown} show that nothing is missing"
             if scan.has_anonymous or not following.head.listed:
                 proof = "without GTIDs nothing shows whether this copy is complete"
-            yield f"{scan.file.shown} was not closed, as after a crash; {proof}"
+            yield (
+                f"binlog file {scan.file.shown} was not closed by its server, as after a crash; "
+                f"{proof}"
+            )
     for scan in scans:
         if scan.rest:
-            yield f"{scan.file.shown} is cut off: left out {scan.rest} bytes after {scan.size}"
+            yield (
+                f"{scan.file.shown} is cut off: left out the {scan.rest} bytes of an incomplete "
+                f"transaction after position {scan.size}"
+            )
     last = scans[-1]
     if not last.has_end:
         yield (
@@ -334,7 +354,10 @@ def describe_import_caveats(scans: Sequence[Scan], indexed: Collection[str]) -> 
             f"position {last.size}"
         )
     if (later := numbered(last.row.name, 1)) in indexed:
-        yield f"the server's index goes on with {later}, which is not imported"
+        yield (
+            f"the server's .index file also lists the later binlog file {later}, which is not "
+            "imported"
+        )
     if unchecked := [scan for scan in scans if not scan.row.start.checksum_algorithm]:
         more = and_more_suffix(len(unchecked) - 1)
         yield f"no checksums in {unchecked[0].file.shown}{more}: only the structure was checked"

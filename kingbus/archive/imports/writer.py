@@ -124,14 +124,17 @@ class ImportWriter:
             return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
         last = self._held[-1]
         if not last.after.contains(purged):
-            raise self._build_refusal_error("was begun without this --gtid-purged")
+            raise self._build_refusal_error(
+                "was created by an import without the GTIDs in this --gtid-purged"
+            )
         if (same := self._named.get(first.row.name)) is not None:
             return same.row.ordinal, same.before, same.origin
         for scan in scans:
             if (same := self._named.get(scan.row.name)) is not None:
                 self._is_fully_archived(same, scan)
                 raise self._build_refusal_error(
-                    f"begins with {scan.row.name}, and older files cannot be put before it",
+                    f"begins with {scan.row.name}, and older binlog files cannot be imported "
+                    "before that file",
                     f"{OTHER_ARCHIVE_HINT}, or add --first-file "
                     f"{quote_shell_word(scan.file.shown)}",
                 )
@@ -148,8 +151,10 @@ class ImportWriter:
             or (source is not None and source.source_id != first.head.header.server_id)
         ):
             raise self._build_refusal_error(
-                f"ends with {last.row.served_name}, which {first.file.shown} does not continue",
-                f"add that server's files from {last.row.name} on, or {OTHER_ARCHIVE_HINT}",
+                f"ends with {last.row.served_name}, and {first.file.shown} is not the binlog file "
+                "that follows",
+                f"add the server's binlog files from {last.row.name} on to the import directory, "
+                f"or {OTHER_ARCHIVE_HINT}",
             )
         names = pack_name_runs([(last.row.served_name, last.row.epoch)], last.origin.names)
         return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
@@ -169,7 +174,8 @@ class ImportWriter:
         more = compare_stream_lengths(scan.chunks(), there)
         if more is None or (more > 0 and held.row.closed) or (more < 0 and scan.row.closed):
             raise self._build_refusal_error(
-                f"has another file named {scan.row.name} than {scan.file.shown}"
+                f"already has another file named {scan.row.name}, whose content differs from "
+                f"{scan.file.shown}"
             )
         return more <= 0 and (held.row.closed or not scan.row.closed)
 
@@ -184,10 +190,13 @@ class ImportWriter:
             it is None or it.source_address for it in sources
         ):
             raise self._build_refusal_error(
-                f"belongs to a cluster, so {scan.file.shown} cannot be added"
+                f"belongs to a cluster, so {scan.file.shown} cannot be imported into that archive"
             )
         if held is None and self._held and scan.row.ordinal <= self._held[-1].row.ordinal:
-            raise self._build_refusal_error(f"has another file in the place of {scan.file.shown}")
+            raise self._build_refusal_error(
+                f"already has another file in the place of {scan.file.shown} in its sequence of "
+                "binlog files"
+            )
 
     def _write_whole_file(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
         chunks = scan.chunks()
@@ -246,7 +255,8 @@ def _find_unlogged_gtids(last: Scan, purged: GtidSet) -> GtidSet:
         if first > ends.get((uuid, tag), first):
             raise ImportRefusedError(
                 f"--gtid-purged has {format_gtid(uuid, tag, first)}, which comes after the files",
-                hint="give only the set of the backup that the server was set up from",
+                hint="set --gtid-purged only to the GTID set of the backup from which the "
+                "server was created",
             )
     return rest
 

@@ -59,11 +59,16 @@ def list_files(
 _FromArchiveOption = Annotated[
     str | None,
     typer.Option(
-        "--from", help="The archive, if not archive.to: s3://BUCKET/PREFIX or a directory."
+        "--from",
+        help="Location of the archive: s3://BUCKET/PREFIX or a directory (default: "
+        "archive.to in --config).",
     ),
 ]
 _ConfigFileOption = Annotated[
-    Path | None, typer.Option("--config", help="Configuration file with the archive's keys.")
+    Path | None,
+    typer.Option(
+        "--config", help="Configuration file with the archive's credentials and encryption keys."
+    ),
 ]
 _KeyFileOption = Annotated[
     Path | None,
@@ -129,17 +134,27 @@ def import_files(
         Path | None,
         typer.Option(help="Configuration file with the archive's keys and compression."),
     ] = None,
-    first_file: Annotated[str, typer.Option(help="Leave out the files before this one.")] = "",
-    last_file: Annotated[str, typer.Option(help="Leave out the files after this one.")] = "",
+    first_file: Annotated[
+        str, typer.Option(help="First binlog file to import; earlier files are left out.")
+    ] = "",
+    last_file: Annotated[
+        str, typer.Option(help="Last binlog file to import; later files are left out.")
+    ] = "",
     server_id: Annotated[
-        list[int] | None, typer.Option(help="Take only this server's files; can be repeated.")
+        list[int] | None,
+        typer.Option(
+            help="Import only the binlog files written with this server id; can be repeated."
+        ),
     ] = None,
     server_uuid: Annotated[
         str, typer.Option(help="The server's @@server_uuid, if its files do not show it.")
     ] = "",
     gtid_purged: Annotated[
         str,
-        typer.Option(help="The GTID set that the server got from a backup, and so never logged."),
+        typer.Option(
+            help="GTID set that the server got from restoring a backup, and that is therefore in "
+            "none of its binlog files."
+        ),
     ] = "",
     accept_cut_off: Annotated[
         bool, typer.Option("--accept-cut-off", help="Leave out an incomplete last transaction.")
@@ -148,7 +163,8 @@ def import_files(
         bool,
         typer.Option(
             "--accept-time-jump",
-            help="Accept consecutive files without GTIDs even if their timestamps do not fit.",
+            help="Import consecutive binlog files without GTIDs even if their timestamps "
+            "suggest different servers or a reset.",
         ),
     ] = False,
     as_json: Json = False,
@@ -230,7 +246,10 @@ def verify(
         for fault in faults:
             say(f"{fault['file']}: {fault['problem']}")
         for gap in found["gaps"]:
-            say(f"{gap['file']}: an accepted gap is missing before it: {gap['missing_before']}")
+            say(
+                f"{gap['file']}: the transactions of an accepted gap are missing before this "
+                f"binlog file: {gap['missing_before']}"
+            )
         say(f"checked {counted(found['files'], 'file')}, {format_size(found['bytes'])}")
     if faults:
         count = f"{len(faults)} faults" if len(faults) > 1 else "one fault"

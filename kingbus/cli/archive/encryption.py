@@ -138,7 +138,10 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         except DamagedError as error:
             faults.append(str(error))
         except FormerKeyError as error:
-            complain(f"{name} is left out: it needs key {error.key_id}")
+            complain(
+                f"{name} is left out: decrypting the file needs key {error.key_id}, which is not "
+                "in the key file"
+            )
             lacking = error
     for fault in faults[1:]:
         complain(fault)
@@ -157,7 +160,10 @@ def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
         checksum.update(chunk)
         yield chunk
     if file.pieces is None and checksum.hexdigest() != file.sha256:
-        raise DamagedError(f"{file.key} does not have the SHA-256 of its entry")
+        raise DamagedError(
+            f"the SHA-256 of {file.key} differs from the checksum recorded in the archive's "
+            "catalogue"
+        )
 
 
 def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:

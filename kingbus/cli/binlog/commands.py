@@ -80,7 +80,11 @@ def purge(
         ),
     ] = "",
     yes: Annotated[
-        bool, typer.Option("--yes", help="Do not ask, even if replicas are cut off.")
+        bool,
+        typer.Option(
+            "--yes",
+            help="Purge without confirmation, even if disconnected replicas still need the files.",
+        ),
     ] = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -114,8 +118,8 @@ def kept_note(to: str, files: Sequence[str]) -> str:
     if not to or not files or files[0] == to:
         return ""
     return (
-        f"{files[0]} and later files stay, because a replica, a recovery or the archive is reading "
-        "them"
+        f"{files[0]} and later files stay and were not purged, because a replica, a recovery or "
+        "the archive is reading them"
     )
 
 
@@ -143,7 +147,10 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
             "purged file: it must be rebuilt if it lacks any of that file's transactions"
         )
     if len(lost) > LISTED_REPLICAS_MAX:
-        complain(f"kingbus: warning: and {len(lost) - LISTED_REPLICAS_MAX} more replicas")
+        complain(
+            f"kingbus: warning: and {len(lost) - LISTED_REPLICAS_MAX} more replicas were reading "
+            "a file that is being purged"
+        )
     return bool(lost)
 
 

@@ -28,7 +28,11 @@ def export(
     first: Annotated[str, typer.Option("--from", help="First file (default: the oldest).")] = "",
     last: Annotated[str, typer.Option("--until", help="Last file (default: the newest).")] = "",
     gtid: Annotated[
-        str, typer.Option("--gtid", help="Only files with a transaction of this set.")
+        str,
+        typer.Option(
+            "--gtid",
+            help="Export only the binlog files that contain a transaction of this GTID set.",
+        ),
     ] = "",
     data_dir: Annotated[
         Path | None,
@@ -66,7 +70,10 @@ def export(
         if not file.complete:
             complain(f"kingbus: {file.name} is incomplete and has gaps")
     for file in gaps:
-        complain(f"kingbus: an accepted gap is missing before {file.name}: {file.missing_before}")
+        complain(
+            "kingbus: the transactions of an accepted gap are missing before binlog file "
+            f"{file.name}: {file.missing_before}"
+        )
 
 
 def _parse_gtid_option(text: str) -> "GtidSet | None":

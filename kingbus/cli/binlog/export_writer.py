@@ -94,7 +94,9 @@ def chosen(
     names = [file.name for file in files]
     for name in (first, last):
         if name and name not in names:
-            raise ExportError(f"{name} does not exist here; see `kingbus binlog list`")
+            raise ExportError(
+                f"binlog file {name} does not exist here on this node; see `kingbus binlog list`"
+            )
     begin = names.index(first) if first else 0
     end = names.index(last) + 1 if last else len(files)
     if begin >= end > 0:

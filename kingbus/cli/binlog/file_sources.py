@@ -95,12 +95,15 @@ class DirectoryFiles:
             directory = stack.enter_context(DataDirectory.open_existing(self._path))
             identity = directory.identity
             if identity is None:
-                raise ExportError(f"{self._path} does not belong to a member yet and has no files")
+                raise ExportError(
+                    f"the data directory {self._path} has never been part of a cluster, so it has "
+                    "no binlog files"
+                )
             database = StateStore.open(directory.state_path)
             stack.callback(database.close)
             if database.installing() is not None:
                 raise ExportError(
-                    f"{self._path} was stopped while it installed a snapshot",
+                    f"the node of {self._path} was stopped while it installed a Raft snapshot",
                     hint="start the node once, so that it completes the installation",
                 )
             log = LogStore.open(
@@ -163,7 +166,7 @@ class DirectoryFiles:
 
         chunk = _run(lambda: read_chunk(self._relay, name, offset, size_max))
         if chunk is None:
-            raise ExportError(f"{name} does not exist here")
+            raise ExportError(f"binlog file {name} does not exist here in the data directory")
         return chunk.data
 
 

@@ -51,11 +51,14 @@ def find(
     kind: Annotated[
         str, typer.Option("--kind", help="The kind of change: ddl, insert, update or delete.")
     ] = "",
-    gtid: Annotated[str, typer.Option("--gtid", help="Transactions of this GTID set.")] = "",
+    gtid: Annotated[
+        str, typer.Option("--gtid", help="Find only the transactions in this GTID set.")
+    ] = "",
     statement: Annotated[
         str,
         typer.Option(
-            "--statement", help="Part of a statement; case, quotes and spacing do not count."
+            "--statement",
+            help="Find statements that contain this text; case, quotes and spacing are ignored.",
         ),
     ] = "",
     time: Annotated[
@@ -72,7 +75,8 @@ def find(
         typer.Option(
             "--min-rows",
             parser=option_values.count,
-            help="Changed at least this many rows, of --table and --kind if given.",
+            help="Find transactions that changed at least this many rows, counting only "
+            "--table and --kind if given.",
         ),
     ] = None,
     limit: Annotated[
@@ -123,7 +127,8 @@ def find(
             is_cut, warning = last["is_cut"], last["warning"]
     if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
         raise KingbusError(
-            "the node is too old for --min-rows", hint="Upgrade it, or ask another with --admin."
+            "the node is too old for --min-rows",
+            hint="Upgrade the node, or name a newer node with --admin.",
         )
     if as_json:
         show_json(transactions)

@@ -77,7 +77,10 @@ def issued(
 
 def revoke(
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="The name that was given to `issue`.")
+        str,
+        typer.Argument(
+            metavar="NAME", help="The certificate's common name, as given to `kingbus ca issue`."
+        ),
     ],
     force: Annotated[
         bool,

@@ -17,7 +17,11 @@ ca_group = typer.Typer(name="ca", help="The cluster's certificate authority.", n
 
 _LocalNodeConfigOption = Annotated[
     Path | None,
-    typer.Option("--config", help="Configuration of this machine's node: no other node is asked."),
+    typer.Option(
+        "--config",
+        help="Derive the CA from the cluster key of the local node with this configuration file, "
+        "without contacting a node.",
+    ),
 ]
 
 
@@ -70,7 +74,10 @@ def rotate_authority(
     if as_json:
         show_json(changed)
     else:
-        say(f"certificates of generation {changed['generation']} are valid from now on")
+        say(
+            "the members' certificates were rotated: certificates of generation "
+            f"{changed['generation']} are valid from now on"
+        )
 
 
 ca_group.command()(client_certificates.issue)

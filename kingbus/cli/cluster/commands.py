@@ -253,7 +253,8 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
         ]
         return ("; ".join(wrong) or f"equal at index {index}"), wrong
     raise NotComparedError(
-        "the nodes could not be compared at one index: try again under less load"
+        "the nodes' states could not be compared at the same Raft index: try again under less "
+        "write load"
     )
 
 

@@ -277,5 +277,5 @@ def note_of(members: Sequence[Member]) -> str:
     who = f"{', '.join(oldest)} {'is' if len(oldest) == 1 else 'are'}"
     return (
         f"Until {who} upgraded, the cluster writes only what log version {min(versions)} "
-        "has, and the others can go back to their former version."
+        "supports, so the upgraded members can still be downgraded."
     )

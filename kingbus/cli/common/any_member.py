@@ -45,7 +45,10 @@ class AnyMember:
         url = current[0] if current else found[0][0]
         if url != before:
             self.api = self._stack.enter_context(self._client(url))
-            complain(f"kingbus: going on with {url} instead of {before}")
+            complain(
+                f"kingbus: switching to another cluster member: going on with {url} instead of "
+                f"{before}"
+            )
             self.refresh()
         return True
 

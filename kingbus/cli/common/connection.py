@@ -76,7 +76,8 @@ def client(
         )
     if token is not None and via.startswith("https:") and not admin.startswith("https:"):
         raise AdminApiError(
-            f"{admin} would receive the token unencrypted", hint="give it an https admin-url"
+            f"{admin} would receive the token unencrypted",
+            hint="configure an https admin-url on that member",
         )
     tls = build_admin_tls_settings(login, key_files) if admin.startswith("https:") else None
     if tls is not None and is_public:

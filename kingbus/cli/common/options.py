@@ -74,7 +74,8 @@ KeyFile = Annotated[
     Path | None,
     typer.Option(
         "--cluster-key-file",
-        help="Cluster key file for a sealed log (default: the directory's own).",
+        help="Cluster key file that decrypts an encrypted log (default: the key in the data "
+        "directory).",
     ),
 ]
 Channel = Annotated[

@@ -22,18 +22,25 @@ _LISTED_NAMES_MAX: Final = 10
 Table = Annotated[
     str | None,
     typer.Option(
-        "--table", help="Changed one of these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'."
+        "--table",
+        help="Select transactions that changed one of these tables: "
+        "'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'.",
     ),
 ]
-Since = Annotated[str | None, typer.Option("--from", help="Committed at this time or later.")]
-Until = Annotated[str | None, typer.Option("--to", help="Committed by this time.")]
+Since = Annotated[
+    str | None, typer.Option("--from", help="Select transactions committed at this time or later.")
+]
+Until = Annotated[
+    str | None, typer.Option("--to", help="Select transactions committed at this time or earlier.")
+]
 Connection = Annotated[
     int | None,
     typer.Option(
         "--connection",
         metavar="ID",
         parser=option_values.connection,
-        help="Made by this connection of the source, as CONNECTION_ID() shows it.",
+        help="Select transactions made by this connection to the source, as CONNECTION_ID() "
+        "shows it.",
     ),
 ]
 

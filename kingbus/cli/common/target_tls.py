@@ -51,7 +51,8 @@ def _options(
         _option(
             "--target-tls-ca",
             envvar="KINGBUS_TARGET_TLS_CA",
-            help="PEM file with the CA of those servers' certificates. It implies verify-ca.",
+            help="PEM file with the CA of the database servers' certificates. It implies "
+            "--target-tls verify-ca.",
         ),
     ] = None,
 ) -> None:

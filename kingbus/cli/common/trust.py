@@ -52,7 +52,9 @@ def _options(
     ca: Annotated[
         Path | None,
         _option(
-            "--ca", envvar="KINGBUS_CA", help="PEM file with the authority of an https admin URL."
+            "--ca",
+            envvar="KINGBUS_CA",
+            help="PEM file with the CA certificate that verifies an https admin URL.",
         ),
     ] = None,
     cert: Annotated[

@@ -88,7 +88,10 @@ def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator
         raise UsageError(str(error)) from None
     except StoreError as error:
         if archive.encrypt is not None:
-            yield f"archive.encrypt.key-file: not compared with the archive: {error}"
+            yield (
+                "archive.encrypt.key-file: the key was not compared with the archive, which "
+                f"cannot be read: {error}"
+            )
 
 
 def _data_dir_has_member(config: "Config") -> bool:

@@ -51,8 +51,8 @@ def doctor(
         str,
         typer.Option(
             "--replica-user",
-            help="Also check what each attached replica has applied, with this user, who needs "
-            "REPLICATION CLIENT there.",
+            help="Also log in to each attached replica as this user, who needs REPLICATION "
+            "CLIENT, and check which transactions the replica has applied.",
         ),
     ] = "",
     password_file: PasswordFile = None,
@@ -131,7 +131,10 @@ def doctor(
         if findings or status == OK:
             _print_findings(findings, is_alone=is_alone)
         else:
-            say("WARNING the cluster has no problem now, but the site is not ready for every step")
+            say(
+                "WARNING the cluster has no problem now, but the database servers are not ready "
+                "for every feature listed below"
+            )
         for site in sites:
             say("")
             show_readiness(site)

@@ -60,7 +60,9 @@ def ask_readiness(
     """
     if report is None:
         return [
-            describe_uncheckable_channel("", "the node does not answer, so the servers are unknown")
+            describe_uncheckable_channel(
+                "", "the node does not answer, so the database servers to check are unknown"
+            )
         ]
     found = []
     with ExitStack() as stack:
@@ -142,18 +144,27 @@ def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
     yield from _format_unmet_requirements(server.shortfalls)
     remedies = server.remedies
     if remedies.statements:
-        yield "  Run there as an administrator, in one session:"
+        yield "  Run there (on this server) as an administrator, in one session:"
         yield from (f"    {statement};" for statement in remedies.statements)
     if remedies.my_cnf:
-        yield "  Its my.cnf needs these lines, in place of any others for the same options:"
+        yield (
+            "  Its my.cnf needs these lines, in place of any existing lines that set the same "
+            "options:"
+        )
         yield from (f"    {line}" for line in ("[mysqld]", *remedies.my_cnf))
     if remedies.on_command_line:
         names = ", ".join(remedies.on_command_line)
-        yield f"  Remove from its command line, which overrides my.cnf: {names}"
+        yield (
+            "  Remove these options from the server's command line, which overrides my.cnf: "
+            f"{names}"
+        )
     if remedies.restart_for:
-        yield f"  Then restart it, for {', '.join(remedies.restart_for)}."
+        yield f"  Then restart the server, to apply {', '.join(remedies.restart_for)}."
         if server.role == ROLE_SOURCE:
-            yield "  If a guard runs, first suspend its failover: kingbus source maintenance on"
+            yield (
+                "  If a guard runs, suspend automatic failover before the restart: kingbus "
+                "source maintenance on"
+            )
 
 
 def _format_unmet_requirements(shortfalls: Sequence[Shortfall]) -> Iterator[str]:

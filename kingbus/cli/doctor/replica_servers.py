@@ -38,7 +38,10 @@ def ask_all(
 
     def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:
         if not replica["port"]:
-            return "it has not registered a port: it is a program, or a replica without report_port"
+            return (
+                "the replica has not registered a port to connect to: it is a binlog client "
+                "program, or a server without report_port"
+            )
         address = Address(host=replica["host"], port=replica["port"])
         client = Client(
             str(address),

@@ -76,26 +76,31 @@ LastReceivedOption = Annotated[
     bool,
     typer.Option(
         "--last-received",
-        help="With --until, if the source is lost for good: end at the last transaction received, "
-        "although the source may have committed more.",
+        help="With --until, if the source is lost for good: end the recovery at the last "
+        "transaction that the relay received, although the source may have committed more.",
     ),
 ]
 AcceptDependentOption = Annotated[
     bool,
     typer.Option(
         "--accept-dependent",
-        help="With --without: also apply later transactions that depend on what is left out.",
+        help="With --without: also apply later transactions that depend on what is left out, "
+        "such as changes of the same rows.",
     ),
 ]
 ListDependentOption = Annotated[
     bool,
-    typer.Option("--list-dependent", help="List all transactions that depend on what is left out."),
+    typer.Option(
+        "--list-dependent",
+        help="List all later transactions that depend on what is left out with --without.",
+    ),
 ]
 DiscardGtidsOption = Annotated[
     str | None,
     typer.Option(
         "--discard-gtids",
-        help="Delete the server's binary log, which has exactly these transactions.",
+        help="Delete the restored server's own binary log, which must contain exactly this "
+        "GTID set.",
     ),
 ]
 
@@ -330,7 +335,8 @@ def run(
             moment = datetime.fromisoformat(end["until"] or "")
             in_utc = moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
             complain(
-                f"kingbus: --until is taken for {moment.isoformat(sep=' ')}, which is {in_utc}"
+                f"kingbus: --until is taken for {moment.isoformat(sep=' ')}, which is {in_utc} in "
+                "UTC"
             )
         recovery = Recovery(
             api, server, options, report=lambda text: complain(f"kingbus: {text}"), shown=shown
@@ -339,8 +345,8 @@ def run(
             done = recovery.run()
         except KeyboardInterrupt:
             complain(
-                "kingbus: interrupted; repeat the command to continue. "
-                f"Until then {server.address} may continue to replicate, up to that end"
+                "kingbus: interrupted; repeat the command to continue. Until then "
+                f"{server.address} may continue to replicate, up to the recovery's end point"
             )
             raise
         copying = _copy_back_instructions(api, channel, server, recovery, options.only)
@@ -407,7 +413,10 @@ def _copy_back_instructions(
     names = some([str(followed.get(table, table)) for table in tables])
     return [
         f"Compare your data. The commands below replace {names} at the source:",
-        "rows, triggers and foreign keys, and with them whatever was changed there after that end.",
+        (
+            "rows, triggers and foreign keys, and with them whatever was changed there after that "
+            "end point of the recovery."
+        ),
         *of_names,
         *(
             f"Caution: {text}"
@@ -436,10 +445,13 @@ def _show_result(
     part = f" for {escape_and_truncate(','.join(only), 500)} only" if only else ""
     say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
-        say(f"without the changes of {names},")
+        say(f"without the changes of {names} (left out by this recovery),")
     elif names and recovery.planner.is_left_out:
         say(f"with {names} left out,")
-    say(f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica.")
+    say(
+        f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica of "
+        "the relay."
+    )
     if done["from"]:
         _print_comparison_summary(recovery)
     if only:
@@ -447,10 +459,19 @@ def _show_result(
     else:
         say("Compare your data, then copy back what was lost, or let applications use this server.")
     if names:
-        say("The log does not show what applications did or omitted because of the mistake.")
+        say(
+            "The log does not show what applications did or omitted because of the left-out "
+            "transactions: check that yourself."
+        )
     if names and not only:
-        say("If it becomes the source, rebuild all replicas from it: they have what was left out,")
-        say(f"and their GTID sets do not show it. Use `{instance_seed_command()} --from SOURCE`.")
+        say(
+            "If the recovered server becomes the source, rebuild all replicas from it: they have "
+            "what was left out,"
+        )
+        say(
+            "and the replicas' GTID sets do not show that difference. Use "
+            f"`{instance_seed_command()} --from SOURCE`."
+        )
     if copying:
         say(*copying)
     for warning in warnings:
@@ -467,10 +488,13 @@ def _print_comparison_summary(recovery: "Recovery") -> None:
         (recovery.verification.of_mistake, "that the mistake touched"),
     )
     if compared := [f"{sample} {when}" for sample, when in samples if sample.rows]:
-        say(f"Compared with the log: {', '.join(compared)}. No other values were compared.")
+        say(
+            f"Compared with the log's row images: {', '.join(compared)}. No other values on the "
+            "server were compared."
+        )
     if not recovery.verification.is_compared:
-        say("This run has not checked that the backup was restored whole.")
-        say("That takes a dump of mysqldump or mariadb-dump, named with --backup.")
+        say("This run has not checked that the backup was restored whole, with all its rows.")
+        say("That check takes a dump of mysqldump or mariadb-dump, named with --backup.")
 
 
 def _print_recovered_tables(recovery: "Recovery") -> None:
@@ -478,8 +502,11 @@ def _print_recovered_tables(recovery: "Recovery") -> None:
 
     say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
     if recovery.behind:
-        say(f"Not recovered, and out of date: {some(recovery.behind)}.")
-    say("Its GTID set also counts the changes of all other tables, so it cannot become the source.")
+        say(f"Tables that were not recovered, and are out of date: {some(recovery.behind)}.")
+    say(
+        "The server's GTID set also counts the skipped changes of all other tables, so it cannot "
+        "become the source."
+    )
 
 
 recover_group.command()(undo)
@@ -505,7 +532,8 @@ def _fetch_last_transaction(api: "AdminClient", channel: str) -> tuple[BeginReco
     newest = newest or api.get_binlog_server_status(channel=channel)["current_gtid"]
     if not newest:
         raise UsageError(
-            "the log has no transaction with a GTID: give the end, too, with --until TIME"
+            "the relay has no transaction with a GTID: give the recovery's end point with "
+            "--until TIME"
         )
     return {"after": newest}, behind
 
@@ -555,7 +583,7 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
     doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
     say("", f"Left out: {named(left_out)}.")
     also = f"; that may have another result: {doubtful:,}" if doubtful else ""
-    say(f"Later transactions that depend on it: {dependent:,}{also}.")
+    say(f"Later transactions that depend on it (on the left-out changes): {dependent:,}{also}.")
     later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
     listed = {transaction["gtid"]: transaction for some in later for transaction in some}
     for transaction in listed.values():
@@ -566,8 +594,14 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
     if more := dependent + doubtful - len(listed):
         say(f"  and {more:,} more: --list-dependent")
     if dependent:
-        say("They would bring its changes back, or go wrong without it. `recover run` refuses them")
-        say("unless it is given --accept-dependent; a recovery by hand applies them.")
+        say(
+            "These transactions would bring the left-out changes back, or go wrong without them. "
+            "`recover run` refuses them"
+        )
+        say(
+            "unless the command is given --accept-dependent; a recovery by hand applies the "
+            "dependent transactions."
+        )
 
 
 def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
@@ -597,14 +631,20 @@ def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     if plan["complete"]:
         say("")
         if plan.get("only") and plan["transactions"]:
-            say("The numbers include other tables, whose transactions arrive empty.")
-            say("Next: kingbus recover run, or manually after kingbus recover begin, with --only.")
+            say(
+                "The numbers include other tables than those of --only, whose transactions the "
+                "server receives as empty transactions."
+            )
+            say(
+                "Next: kingbus recover run, or attach the server manually after kingbus recover "
+                "begin, each with the same --only."
+            )
             return
         if left_out and not plan["stops"]:
             say("Next: kingbus recover run, or kingbus recover begin, with the same options.")
             return
         if not plan["statements"]:
-            say("The backup is already at that end: there is nothing to apply.")
+            say("The backup is already at the requested end point: there is nothing to apply.")
             return
         say("Next: kingbus recover run, or manually on the restored server:")
         for statement in plan["statements"]:

@@ -57,7 +57,12 @@ def begin(
     unchecked: Annotated[
         bool, typer.Option("--unchecked", help="Allow --only without --target.")
     ] = False,
-    tls: Annotated[bool, typer.Option("--tls", help="For nodes that require TLS.")] = False,
+    tls: Annotated[
+        bool,
+        typer.Option(
+            "--tls", help="Print statements that connect with TLS, for nodes that require it."
+        ),
+    ] = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -145,9 +150,9 @@ def begin(
     say(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
     say(f"{dialect.start};")
     complain(
-        "kingbus: the log ends with "
-        f"{escape_and_truncate(recovery['end']['gtid_set'], 500)}; when the server "
-        f"has that: {dialect.stop}; {dialect.detach}"
+        "kingbus: for this recovery the log ends with "
+        f"{escape_and_truncate(recovery['end']['gtid_set'], 500)}; when the server has that GTID "
+        f"set, run: {dialect.stop}; {dialect.detach}"
     )
 
 

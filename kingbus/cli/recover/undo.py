@@ -77,10 +77,18 @@ def undo(
     ] = False,
     skip_changed: Annotated[
         bool,
-        typer.Option("--skip-changed", help="Leave rows that have changed since; undo the rest."),
+        typer.Option(
+            "--skip-changed",
+            help="Skip the rows that later transactions have changed again, and undo the other "
+            "rows.",
+        ),
     ] = False,
     run_triggers: Annotated[
-        bool, typer.Option("--run-triggers", help="Go on although triggers may write other rows.")
+        bool,
+        typer.Option(
+            "--run-triggers",
+            help="Run the undo even though the tables' triggers may write other rows.",
+        ),
     ] = False,
     accept_cascades: Annotated[
         bool,
@@ -93,21 +101,24 @@ def undo(
         bool,
         typer.Option(
             "--assume-unaltered",
-            help="Go on although a table was rebuilt since, and the log does not show how.",
+            help="Run the undo even though a table was rebuilt afterwards, and the binlog "
+            "does not show how the table changed.",
         ),
     ] = False,
     accept_dependent: Annotated[
         bool,
         typer.Option(
             "--accept-dependent",
-            help="Go on although a later data migration has missed the rows, and save their keys.",
+            help="Run the undo even though a later data migration has missed the affected "
+            "rows, and save those rows' keys to a file.",
         ),
     ] = False,
     values_only: Annotated[
         bool,
         typer.Option(
             "--values-only",
-            help="Judge rows by their present values alone, without reading later row events.",
+            help="Detect later changes of a row only by comparing its current values, "
+            "without reading later row events.",
         ),
     ] = False,
     limit: Annotated[
@@ -294,7 +305,7 @@ def _print_affected_rows(report: UndoReport) -> None:
             _UNDO_TABLE_COLUMNS,
         )
     if report.differing:
-        say("Changed since the mistake:")
+        say("Changed since the mistake, by later transactions:")
         for table in report.tables:
             count = table.changed + (table.undone if report.planned else 0)
             say(*(f"  {table.table} ({row['key']}): {row['reason']}" for row in table.rows[:count]))

@@ -107,7 +107,10 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
             "see kingbus server start"
         )
     if not newest["is_current"]:
-        errors.append("no leader confirms which transaction is the newest; see kingbus status")
+        errors.append(
+            "no leader confirms which transaction is the cluster's newest, so the listeners may "
+            "be out of date; see kingbus status"
+        )
     notes = [
         f"{name}: the user's statements could not be checked: {reason}"
         for name, probe in probes.items()
@@ -118,7 +121,10 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         if receiver != "running":
             notes.append(f"the source may have newer transactions (receiver: {receiver})")
     if newest["file"] and newest["end"] is None:
-        notes.append("the log holds no transaction, so only the start of its last file is read")
+        notes.append(
+            "the relay holds no transaction, so the check reads only the start of its last "
+            "binlog file"
+        )
     if others and not channel:
         notes.append(f"check the other channels with --channel: {', '.join(others)}")
     return Report(ok=not errors, channel=channel, members=rows, errors=errors, notes=notes)

@@ -61,7 +61,8 @@ def start(
         bool | None,
         typer.Option(
             "--admin-user/--no-admin-user",
-            help="Let the user administer by SQL too (default: unchanged; no for a new user).",
+            help="Also let the user run administrative SQL statements (default: unchanged; "
+            "no for a new user).",
         ),
     ] = None,
     channel: Channel = "",
@@ -83,7 +84,8 @@ def start(
         if _is_cluster_user(api, user):
             complain(
                 f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
-                "name: its password, rights, REQUIRE and channel no longer apply here"
+                "name: the cluster user's password, rights, REQUIRE and channel no longer apply "
+                "here"
             )
     if before not in {"", user}:
         complain(
@@ -169,7 +171,7 @@ def check(
     user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
     password_file: PasswordFile = None,
     timeout: Annotated[
-        str, typer.Option("--timeout", help="How long each listener may take.")
+        str, typer.Option("--timeout", help="Time limit for checking each member's listener.")
     ] = "10s",
     ca: Annotated[
         Path | None,

@@ -94,10 +94,18 @@ def set_source(
     ] = None,
     follow: Annotated[
         str,
-        typer.Option("--follow", help="In a replication group: auto, primary, secondary or any."),
+        typer.Option(
+            "--follow",
+            help="Which member of a replication group to pull from: auto, primary, secondary or "
+            "any.",
+        ),
     ] = "",
     flavor: Annotated[
-        str, typer.Option("--flavor", help="Accept only mysql or mariadb (default: detected).")
+        str,
+        typer.Option(
+            "--flavor",
+            help="Accept only a source of this flavor, mysql or mariadb (default: detected).",
+        ),
     ] = "",
     password_file: PasswordFile = None,
     channel: Channel = "",
@@ -214,7 +222,11 @@ def stop(
 @source_group.command("accept-gap")
 def accept_gap(
     gtid_set: Annotated[
-        str, typer.Argument(metavar="SET", help="The GTID set that the receiver's error names.")
+        str,
+        typer.Argument(
+            metavar="SET",
+            help="The missing GTID set, as named by the error in `kingbus source status`.",
+        ),
     ],
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -224,8 +236,8 @@ def accept_gap(
     with client(admin, token_file) as api:
         api.put_binlog_syncer_accept_gap({"gtid_set": gtid_set}, channel=channel)
     say(
-        f"accepted the gap {gtid_set}{format_channel_suffix(channel)}; "
-        "replicas that lack it will see it"
+        f"accepted the gap {gtid_set}{format_channel_suffix(channel)}; replicas that lack these "
+        "transactions cannot get them from the relay"
     )
 
 
@@ -247,7 +259,11 @@ def forget(
 @source_group.command()
 def reseeded(
     server: Annotated[
-        str, typer.Argument(metavar="UUID", help="Its server_uuid; for MariaDB mariadb-server-ID.")
+        str,
+        typer.Argument(
+            metavar="UUID",
+            help="The server's server_uuid; for MariaDB, mariadb-server-ID with its server id.",
+        ),
     ],
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -260,7 +276,10 @@ def reseeded(
         raise UsageError(f"{server} is an address; `kingbus instance list --json` has its identity")
     with client(admin, token_file) as api:
         api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
-    say(f"{server} may become the source again, unless it goes on replicating with a filter")
+    say(
+        f"{server} may become the source again, unless it keeps replicating with a replication "
+        "filter"
+    )
 
 
 @source_group.command("clear-incident")
@@ -270,7 +289,7 @@ def clear_incident(
     """Stop reporting the source's last INCIDENT event, once the replicas are rebuilt."""
     with client(admin, token_file) as api:
         api.delete_binlog_syncer_incident(channel=channel)
-    say(f"no incident is on record{format_channel_suffix(channel)}")
+    say(f"no incident is on record{format_channel_suffix(channel)} any more")
 
 
 @source_group.command()

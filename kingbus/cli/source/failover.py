@@ -54,7 +54,8 @@ def candidates(
         bool,
         typer.Option(
             "--send-password",
-            help="With --to: let the server have the source's password if it asks for it.",
+            help="With --to: send the source's replication password itself to that server if "
+            "the server asks for it.",
         ),
     ] = False,
     channel: Channel = "",
@@ -110,7 +111,12 @@ def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
 
 
 def failover(
-    to: Annotated[str, typer.Option("--to", help="HOST:PORT (default: the next candidate).")] = "",
+    to: Annotated[
+        str,
+        typer.Option(
+            "--to", help="HOST:PORT of the new source (default: the next stored candidate)."
+        ),
+    ] = "",
     promote: Annotated[
         str | None,
         typer.Option(
@@ -140,16 +146,18 @@ def failover(
         typer.Option(
             "--kill-after",
             metavar="DURATION",
-            help="With --promote: end the sessions that keep the old source from becoming "
-            "read-only for this long (1s). Without it the command waits for them.",
+            help="With --promote: kill the sessions that have kept the old source from "
+            "becoming read-only for this long, such as 1s. By default the command waits for "
+            "them.",
         ),
     ] = "",
     wait: Annotated[
         str,
         typer.Option(
             "--wait",
-            help="Let the relay drain the old source and the candidate catch up first, at most "
-            "this long (120s, 10m; with --promote by default 120s).",
+            help="Wait at most this long, such as 10m, for the relay to read the rest of the "
+            "old source's binlog and for the new source to catch up (with --promote by "
+            "default 120s).",
         ),
     ] = "",
     accept_errant: Annotated[
@@ -157,7 +165,8 @@ def failover(
         typer.Option(
             "--accept-errant",
             metavar="SET",
-            help="Relay these transactions, which only the candidate has, to all replicas.",
+            help="Accept this GTID set of errant transactions, which only the new source "
+            "has, and relay them to all replicas.",
         ),
     ] = "",
     accept_loss: Annotated[
@@ -331,7 +340,7 @@ def _next_candidate(member: AnyMember, channel: str) -> str:
         return following[0]
     fit = [server["mysql_addr"] for server in found if server["verdict"] in {"ready", "behind"}]
     raise UsageError(
-        "no other candidate is stored: choose one with --to",
+        "no other candidate is stored as a possible source: choose the new source with --to",
         hint=f"for example {fit[0]}" if fit else "kingbus source candidates",
     )
 

@@ -27,7 +27,12 @@ _LINE_CHARS_MAX: Final = 300
 
 def give_up(
     gtid_set: Annotated[
-        str, typer.Argument(metavar="SET", help="The GTID set that the receiver's error names.")
+        str,
+        typer.Argument(
+            metavar="SET",
+            help="The GTID set that the source lacks, as named by the error in `kingbus source "
+            "status`.",
+        ),
     ],
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show what these transactions changed.")
@@ -45,17 +50,22 @@ def give_up(
     with client(admin, token_file) as api:
         _print_lost_transactions(api, channel, searched)
         if dry_run:
-            say("nothing was given up (--dry-run)")
+            say("nothing was given up (--dry-run only shows the transactions)")
             return
         if is_on_terminal():
-            typer.confirm("Give these transactions up?", abort=True, err=True)
+            typer.confirm(
+                "Give these transactions up, and continue with a source that lacks them?",
+                abort=True,
+                err=True,
+            )
         api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
     # Print this advice only for MariaDB, whose GTID sets are the only ones with `..` ranges.
     if ".." in searched:
         say(
-            "a replica that has applied them stops with error 1950 in gtid_strict_mode if the "
-            "source uses their numbers again; switch the mode off there until it has caught up: "
-            "`STOP SLAVE; SET GLOBAL gtid_strict_mode=OFF; START SLAVE`"
+            "a replica that has applied the given-up transactions stops with error 1950 in "
+            "gtid_strict_mode if the source reuses their sequence numbers; switch the mode off "
+            "on that replica until it has caught up: `STOP SLAVE; SET GLOBAL "
+            "gtid_strict_mode=OFF; START SLAVE`"
         )
     say(
         f"gave up {escape_and_truncate(gtid_set, _LINE_CHARS_MAX)}: "
@@ -76,7 +86,9 @@ def _gtids_for_search(text: str) -> str:
     except MalformedGtidSetError as error:
         raise UsageError(f"SET: {error}") from error
     if not gtids:
-        raise UsageError("SET is empty", hint="kingbus source status names it")
+        raise UsageError(
+            "SET is empty", hint="kingbus source status names the GTID set that the source lacks"
+        )
     return ",".join(
         "{}-{}-1..{}".format(*gtid) if (gtid := parse_gtid(part)) else part
         for part in str(gtids).split(",")
@@ -104,7 +116,10 @@ def _print_lost_transactions(api: "AdminClient", channel: str, gtids: str) -> No
             f"kingbus binlog find --gtid {quote_shell_word(gtids)}{_format_channel_option(channel)}"
         )
     if last["warning"]:
-        say(f"not shown, because the relay has purged them or never stored them: {last['warning']}")
+        say(
+            "some transactions are not shown, because the relay has purged them or never stored "
+            f"them: {last['warning']}"
+        )
 
 
 def _describe_transaction_changes(

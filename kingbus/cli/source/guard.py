@@ -51,7 +51,7 @@ def guard(
     cool_down: Annotated[
         str,
         typer.Option(
-            "--cool-down", metavar="DURATION", help="No second failover within this time."
+            "--cool-down", metavar="DURATION", help="Minimum time between two automatic failovers."
         ),
     ] = "10m",
     patience: Annotated[
@@ -96,7 +96,7 @@ def guard(
 
     def promoted(address: str) -> None:
         if hook and (status := run_hook(hook, address)):
-            report(f"the hook ended with {status}")
+            report(f"the hook ended with {status} as its exit code")
 
     texts = [*(candidate or ()), *(more or ())]
     named = [each for text in texts for each in parse_list(text) or [text]]

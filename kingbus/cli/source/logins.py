@@ -31,7 +31,7 @@ TargetPasswordFile = Annotated[
     Path | None,
     typer.Option(
         "--target-password-file",
-        help="File with that user's password (or KINGBUS_TARGET_PASSWORD).",
+        help="File with the password of the --as user (or KINGBUS_TARGET_PASSWORD).",
     ),
 ]
 ReplicaUser = Annotated[
@@ -39,8 +39,8 @@ ReplicaUser = Annotated[
     typer.Option(
         "--replica-user",
         metavar="USER",
-        help="The relay's user as which the server replicates, with the password in "
-        "KINGBUS_SERVER_PASSWORD (default: a new one, which takes the role admin).",
+        help="The relay user that the server replicates as, with the password in "
+        "KINGBUS_SERVER_PASSWORD (default: create a new user, which requires the role admin).",
     ),
 ]
 Listeners = Annotated[
@@ -48,14 +48,17 @@ Listeners = Annotated[
     typer.Option(
         "--listener",
         metavar="HOST:PORT",
-        help="Where the servers reach the relay, such as a load balancer. By default at any "
-        "member; MariaDB and MySQL before 8.0.23 need a guard to change members.",
+        help="Address at which the database servers reach the relay, such as a load balancer "
+        "(default: any member; MariaDB and MySQL before 8.0.23 then need a guard to switch "
+        "members).",
     ),
 ]
 SaveToDirectoryOption = Annotated[
     Path,
     typer.Option(
-        "--save-to", metavar="DIR", help="Where a former source's own transactions are saved."
+        "--save-to",
+        metavar="DIR",
+        help="Directory in which to save the transactions that only a former source has.",
     ),
 ]
 

@@ -36,6 +36,6 @@ def maintenance(
     with client(admin, token_file) as api:
         until = api.put_binlog_syncer_maintenance({"seconds": seconds}, channel=channel)
     if is_on:
-        say(f"no guard promotes or changes a server until {until}")
+        say(f"maintenance is on: no guard promotes or changes a server until {until}")
     else:
         say("maintenance is off; a guard may take some seconds to make a restarted source writable")

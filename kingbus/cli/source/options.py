@@ -5,11 +5,19 @@ from typing import Annotated
 import typer
 
 Mode = Annotated[
-    str | None, typer.Option("--mode", help="gtid, or position for a source without GTIDs.")
+    str | None,
+    typer.Option(
+        "--mode",
+        help="How to replicate from the source: gtid, or position for a source without GTIDs.",
+    ),
 ]
 Tls = Annotated[
     str | None,
-    typer.Option("--tls", help="disabled, preferred, required, verify-ca or verify-identity."),
+    typer.Option(
+        "--tls",
+        help="TLS mode for the connection to the source: disabled, preferred, required, "
+        "verify-ca or verify-identity.",
+    ),
 ]
 TlsCa = Annotated[
     str | None, typer.Option("--tls-ca", help="PEM file with the CA of the source's certificate.")
@@ -19,5 +27,5 @@ TlsCert = Annotated[
     typer.Option("--tls-cert", help="PEM file with a certificate, if the source asks for one."),
 ]
 TlsKey = Annotated[
-    str | None, typer.Option("--tls-key", help="PEM file with the key of that certificate.")
+    str | None, typer.Option("--tls-key", help="PEM file with the private key of --tls-cert.")
 ]

@@ -46,7 +46,11 @@ def rejoin(
     user: AdminUserOption,
     rewind: Annotated[
         bool,
-        typer.Option("--rewind", help="Undo on that server the transactions that only it has."),
+        typer.Option(
+            "--rewind",
+            help="Revert the transactions that only the former source has, so that it can become "
+            "a replica.",
+        ),
     ] = False,
     save_to: SaveToDirectoryOption = Path(),
     replica_user: ReplicaUser = "",
@@ -123,7 +127,8 @@ def semi_sync(
         str,
         typer.Argument(
             metavar="[HOST:PORT]",
-            help="With off: the source, or the path of its socket. Needs no relay.",
+            help="With off: the source's address, or the path of its Unix socket. The "
+            "command then works even if the relay is down.",
         ),
     ] = "",
     target_password_file: TargetPasswordFile = None,
@@ -144,7 +149,10 @@ def semi_sync(
     except ValueError as error:
         raise UsageError(f"semi-sync {error}") from None
     if is_on and server:
-        raise UsageError("semi-sync is switched on at the relay's source, so name no server")
+        raise UsageError(
+            "semi-sync is switched on at the relay's current source, so give no server address "
+            "with `on`"
+        )
     address = server if server[:1] in {"", "/"} else str(address_of("HOST:PORT", server))
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:

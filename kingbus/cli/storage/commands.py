@@ -88,8 +88,8 @@ def verify(
     say(f"{last.entries} entries in {size}, up to index {last.last_index}{tail}")
     if last.unopened:
         say(
-            f"{last.unopened} of them are sealed and were not opened (their checksums match); "
-            "--cluster-key-file opens them"
+            f"{last.unopened} of them are sealed and were not opened (these encrypted entries "
+            "have correct checksums); --cluster-key-file opens them"
         )
     if unchecked:
         say(unchecked)
@@ -188,7 +188,7 @@ def recover(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     force_new_cluster: Annotated[
         bool,
-        typer.Option("--force-new-cluster", help="Make it the only voter of a new cluster."),
+        typer.Option("--force-new-cluster", help="Make this node the only voter of a new cluster."),
     ] = False,
     yes_i_am: Annotated[
         str, typer.Option("--yes-i-am", help="The node's name, to confirm without a terminal.")
@@ -200,7 +200,10 @@ def recover(
     from kingbus.offline.force_new_cluster import examine_member
 
     if not force_new_cluster:
-        raise UsageError("--force-new-cluster is needed: it is the only way to recover")
+        raise UsageError(
+            "--force-new-cluster is needed, to confirm that this node becomes a new cluster "
+            "without the other members"
+        )
     with examine_member(data_dir, key_file=key_file) as member:
         if as_json:
             show_json(member.summary)
@@ -212,7 +215,11 @@ def recover(
     print_remaining_steps(
         [
             "never start an old member again: a majority of them would form the old cluster",
-            f"start {member.name} with its configuration; the source, users and its listeners stay",
+            (
+                f"start {member.name} with its existing configuration; "
+                "the source, the users and the "
+                "node's listeners are kept"
+            ),
             "where a login names a lost member, also a guard's, repeat `kingbus login`",
             JOIN_OTHER_MEMBERS_STEP,
             START_OTHER_LISTENERS_STEP,
@@ -229,17 +236,31 @@ def restore(
     config: ConfigFile,
     data_dir: Annotated[
         Path | None,
-        typer.Option("--data-dir", help="Where to restore to (default: the configuration's)."),
+        typer.Option(
+            "--data-dir",
+            help="Data directory to restore into (default: data-dir in the configuration).",
+        ),
     ] = None,
     first_file: Annotated[
-        str, typer.Option("--first-file", help="Leave out the files before this one.")
+        str,
+        typer.Option(
+            "--first-file",
+            help="First archived binlog file to restore; earlier files are left out.",
+        ),
     ] = "",
     last_file: Annotated[
-        str, typer.Option("--last-file", help="Leave out the files after this one.")
+        str,
+        typer.Option(
+            "--last-file", help="Last archived binlog file to restore; later files are left out."
+        ),
     ] = "",
     take_over: Annotated[
         bool,
-        typer.Option("--take-over", help="Replace the lost cluster, although archive.to differs."),
+        typer.Option(
+            "--take-over",
+            help="Make the restored cluster the lost cluster's successor instead of a trial "
+            "copy, although archive.to differs from --from.",
+        ),
     ] = False,
     as_json: Json = False,
 ) -> None:

@@ -83,11 +83,13 @@ def restored(
     if plan.filtered is None:
         notes.append(
             "the archive does not say whether any server has only some tables, from --tables or "
-            "recover run --only: such a server would be accepted as the source, so do not name one"
+            "recover run --only: the cluster would accept such an incomplete server as the "
+            "source, so never choose one"
         )
     if not takes_over and place_of(configured.archive) != place_of(config.archive):
         notes.append(
-            f"unless archive.to names that archive at the first start, {TRIAL_WARNING_TEXT}"
+            "unless archive.to names that archive (the one given with --from) at the node's "
+            f"first start, {TRIAL_WARNING_TEXT}"
         )
     changes = _config_change_steps(configured, config, left=len(plan.left), is_growing=is_growing)
     last_source = plan.sources[newest.row.epoch].source_address
@@ -124,7 +126,10 @@ def _config_change_steps(
     assert config.archive is not None
     if configured.archive is None or configured.archive.to != config.archive.to:
         rest = f", and {left} older files are only served from there" if left else ""
-        yield f"the configuration does not contain the archive {config.archive.to}{rest}"
+        yield (
+            f"the configuration does not contain the archive {config.archive.to} in "
+            f"archive.to{rest}"
+        )
     if is_growing:
         yield (
             "another cluster still writes to this archive: change archive.to here, unless you stop "
@@ -160,8 +165,9 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
         )
     if config.source is None or not config.source.semi_sync:
         yield (
-            "semi-sync is off here. If the source waited for the lost cluster, its commits hang or "
-            "are unprotected until `kingbus source semi-sync on --as USER`. Skip this in a trial"
+            "semi-sync is off in the restored cluster. If the source waited for the lost "
+            "cluster, its commits hang or are unprotected until `kingbus source semi-sync on "
+            "--as USER`. Skip this in a trial restore"
         )
     if config.server is None or config.server.addr is None:
         yield (
@@ -175,9 +181,9 @@ def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str
     yield JOIN_OTHER_MEMBERS_STEP
     yield START_OTHER_LISTENERS_STEP
     yield (
-        "replicas that were seeded, added or rejoined cannot log in, and none is recorded for "
-        "guards. For each: `kingbus instance add HOST:PORT --as USER`, with its former options. "
-        "Skip this in a trial"
+        "replicas that kingbus seeded, added or rejoined cannot log in to the restored cluster, "
+        "and failover guards do not know them. For each replica: `kingbus instance add HOST:PORT "
+        "--as USER`, with its former options. Skip this in a trial restore"
     )
     yield "add named channels that the configuration lacks: `kingbus channel add NAME`"
     yield (

@@ -105,11 +105,12 @@ class ConfiguredPassword:
         if not self._differs:
             return ""
         if self._refusal:
-            return f"the password in {self._origin} was not accepted: {self._refusal}"
+            return f"the new password in {self._origin} was not accepted: {self._refusal}"
         if self._is_due:
             return ""
         return (
-            f"the password in {self._origin} differs from the one in the log, which has precedence"
+            f"the password in {self._origin} is not used: it differs from the one in the log, "
+            "which has precedence as the cluster's replicated configuration"
         )
 
     async def step(self) -> None:

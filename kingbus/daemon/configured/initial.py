@@ -252,8 +252,8 @@ class ConfiguredSource:
         if configured is None or stored is None or self._source.is_stored(configured, None):
             return ""
         return (
-            f"{self._settings.key}source: the configuration file differs from the log, which has "
-            "precedence"
+            f"{self._settings.key}source: the configuration file differs from the log (the "
+            "cluster's replicated settings), which has precedence"
         )
 
 
@@ -309,8 +309,8 @@ class ConfiguredChannels:
         for name in self._names:
             if name in self._removed_channel_names:
                 yield (
-                    f"channels.{name}: in the configuration file, but the channel was removed; "
-                    f"kingbus channel add {name} adds it again"
+                    f"channels.{name}: still listed in the configuration file, but the channel "
+                    f"was removed from the cluster; kingbus channel add {name} adds it again"
                 )
 
 
@@ -393,6 +393,6 @@ class ConfiguredListener:
         if is_there and self._listener.find_listener_user(settings.user) is not None:
             return ""
         return (
-            f"{settings.key}server: address or user of this node's listener differ from the log, "
-            "which has precedence"
+            f"{settings.key}server: the configured address or user of this node's listener differ "
+            "from the log (the cluster's replicated settings), which has precedence"
         )

@@ -79,7 +79,9 @@ class PasswordMemory:
             # Continue without the saved password digests. No password file then counts as changed,
             # so a file that differs from the password in the Raft log only causes a warning.
             _log.warning(
-                "a file cannot be read and will be replaced", file=str(path), reason=str(error)
+                "the file of password digests cannot be read and will be replaced",
+                file=str(path),
+                reason=str(error),
             )
             return {}
 

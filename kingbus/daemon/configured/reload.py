@@ -80,4 +80,8 @@ class PasswordReloader:
                         for problem in error.problems:
                             _log.error("cannot read password files again", reason=str(problem))
                     except KingbusError as error:
-                        _log.error("not all passwords are used", reason=error.explain())
+                        _log.error(
+                            "the password files were reloaded, but not all passwords could be "
+                            "applied",
+                            reason=error.explain(),
+                        )

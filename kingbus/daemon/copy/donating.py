@@ -137,11 +137,11 @@ class DonorService:
         if self._lowest_version() < SEGMENT_COPY_VERSION:
             # Serve no data files during a rolling upgrade, because the downloading member could
             # still be downgraded to a version that cannot read the copied files.
-            return "a member runs an older version"
+            return "data files cannot be copied while a member runs an older version of kingbus"
         if self._store.damage or self._database.damage:
-            return "its files are damaged"
+            return "the peer cannot be copied from, because its files are damaged"
         if node.gate.is_copying or node.is_behind_members or node.status().is_installing:
-            return "the donor is catching up itself"
+            return "the peer cannot be copied from, because it is catching up itself"
         return ""
 
     async def _handle_donor_status(self, caller: int, _body: bytes) -> bytes:
@@ -206,7 +206,10 @@ class DonorService:
     def _require_open_offer(self, caller: int, token: int) -> _OpenOffer:
         gift = self._gifts.get(caller)
         if gift is None or gift.token != token:
-            raise CallRefusedError(calls.EXPIRED_OFFER_STATUS, "the offer has ended")
+            raise CallRefusedError(
+                calls.EXPIRED_OFFER_STATUS,
+                "the donor no longer holds the files for this download: the offer has ended",
+            )
         gift.used_at = trio.current_time()
         return gift
 
@@ -221,7 +224,7 @@ def _request(body: bytes, **types: type) -> dict[str, Any]:
         fields = {}
     for name, kind in types.items():
         if type(fields.get(name)) is not kind or (kind is int and fields[name] < 0):
-            raise CallRefusedError(400, f"the request has no valid {name}")
+            raise CallRefusedError(400, f"the file copy request has no valid {name}")
     return fields
 
 

@@ -205,7 +205,8 @@ class ReadAhead:
         seconds, data = trio.current_time() - began, reply[1:]
         if not 0 < len(data) <= part.length:
             raise UnfitOfferError(
-                f"the donor sent {len(data)} bytes of {part.name} instead of {part.length}"
+                f"while copying a peer's files, the donor sent {len(data)} bytes of {part.name} "
+                f"instead of {part.length}"
             )
         is_donor_busy = reply.startswith(calls.BUSY)
         self._window.note_reply(seconds, is_donor_busy=is_donor_busy)

@@ -163,7 +163,7 @@ class Recipient:
                 try:
                     return await self._copy_from(donor_id)
                 except (StorageError, TransportError) as error:
-                    _log.warning("the copy was interrupted", reason=str(error))
+                    _log.warning("copying a peer's data files was interrupted", reason=str(error))
                     made, waits_since = self.progress(), trio.current_time()
                     if not isinstance(error, StaleOfferError | TransportError):
                         setbacks[donor_id] = FAILED_ATTEMPTS_MAX
@@ -180,7 +180,11 @@ class Recipient:
                 waits_since = trio.current_time()
             elif leader_id in peers or trio.current_time() > waits_since + DONOR_WAIT_SECONDS:
                 if refusals := sorted({each.refusal for each in peers.values()} - {""}):
-                    _log.info("no peer gives its files", reason="; ".join(refusals))
+                    _log.info(
+                        "no peer offers its data files for copying, so this member replays the "
+                        "Raft log",
+                        reason="; ".join(refusals),
+                    )
                 break
             await trio.sleep(RETRY_SECONDS)
         return None
@@ -238,7 +242,10 @@ class Recipient:
                         **{f.name: said[f.name] for f in fields(DonorStatus)}
                     )
                 elif reply.status == calls.UNKNOWN_METHOD_STATUS:
-                    found[member_id] = DonorStatus(refusal="a member runs an older version")
+                    found[member_id] = DonorStatus(
+                        refusal="data files cannot be copied while a member runs an older "
+                        "version of kingbus"
+                    )
 
         async with trio.open_nursery() as nursery:
             for member_id in member_ids:

@@ -92,7 +92,10 @@ class StartupPeerClient:
             try:
                 self._key = await self._runner(ClusterSecret.load, path)
             except SecretError as error:
-                _log.warning("the key in the data directory is ignored", reason=str(error))
+                _log.warning(
+                    "the cluster key file in the data directory cannot be used and is ignored",
+                    reason=str(error),
+                )
 
     async def cluster(self, url: str) -> ClusterAnswer:
         """Ask the member at `url` for its cluster's id and membership."""
@@ -108,7 +111,7 @@ class StartupPeerClient:
             if problem and prepared.requires_tls:
                 raise BootstrapError(
                     f"cannot join: this node has no cluster key, and cannot get it: {problem}",
-                    hint="Give it the cluster-key-file of the other members.",
+                    hint="Copy the cluster-key-file of another member to this node.",
                 )
         if prepared.requires_tls:
             await self._runner(self._directory.write_file, PEER_TLS_FILE, b"required\n")

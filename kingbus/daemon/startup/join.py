@@ -122,7 +122,9 @@ async def joined(
             return found
     own = next((each for each in members if each["name"] == config.name), None)
     if own is None:
-        raise JoinRefusedError(f"the cluster does not name {config.name} among its members")
+        raise JoinRefusedError(
+            f"the cluster accepted the join, but does not name {config.name} among its members"
+        )
     known = ",".join(f"{each['name']}={url}" for each in members for url in each["peerURLs"])
     return config.model_copy(
         update={
@@ -140,7 +142,10 @@ async def _check_member_cluster(
     try:
         cluster_id = await _run_in_abandonable_thread(joining.cluster_id)
     except AdminApiError as error:
-        _log.warning("the member did not return the id of its cluster", reason=str(error))
+        _log.warning(
+            "the member that was asked for the join did not return the id of its cluster",
+            reason=str(error),
+        )
         return
     check_same_cluster(config, identity, cluster_id)
 
@@ -154,9 +159,10 @@ def check_same_cluster(config: Config, identity: Identity | None, cluster_id: in
     """Raise JoinRefusedError if the data directory belongs to another cluster."""
     if identity is not None and identity.cluster_id != cluster_id:
         raise JoinRefusedError(
-            f"data-dir {config.data_dir} belongs to a member of cluster {identity.cluster_id:x},"
-            f" the cluster asked is {cluster_id:x}",
-            hint="ask a member of the data-dir's cluster, or join with an empty data-dir",
+            f"data-dir {config.data_dir} belongs to a member of cluster {identity.cluster_id:x}, "
+            f"but the cluster asked is a different one, {cluster_id:x}",
+            hint="send the request to a member of the cluster that this data-dir belongs to, "
+            "or join with an empty data-dir",
         )
 
 
@@ -172,8 +178,8 @@ def leaving(config: Config, api: AdminClient) -> RemoveMember:
         return {"name": identity.name, "id": f"{identity.member_id:x}"}
     if config.peer_url.address.is_wildcard:
         raise JoinRefusedError(
-            f"data-dir {config.data_dir} holds no member, and peer-url is a wildcard, so the member"
-            " to remove is unknown",
+            f"cannot tell which member to remove: data-dir {config.data_dir} holds no member, and "
+            "peer-url is a wildcard",
             hint=f"kingbus member remove {format_shell_arguments(config.name)}",
         )
     return {"name": config.name, "peer_url": str(config.peer_url)}
@@ -185,8 +191,8 @@ def _check_can_start(config: Config, directory: DataDirectory) -> None:
     free = LocalFileSystem().free_bytes(directory.path)
     if free < needed:
         raise JoinRefusedError(
-            f"data-dir {directory.path} has {format_size(free)} free; two segments need "
-            f"{format_size(needed)}"
+            f"data-dir {directory.path} has {format_size(free)} free; joining needs room for two "
+            f"segments of the Raft log, {format_size(needed)}"
         )
     if config.server is not None and config.server.addr is not None:
         bind(config.server.addr, what="server.addr").close()
@@ -256,8 +262,8 @@ async def _join_with_token(
             await _run_in_abandonable_thread(admission.secret.store, file)
         except KeyNotKeptError as error:
             raise JoinRefusedError(
-                f"this node was added, but {error}",
-                hint="fix this and repeat the command",
+                f"this node was added to the cluster, but {error}",
+                hint="make the cluster key file writable, and repeat the command",
             ) from error
     return admission.members
 

@@ -72,11 +72,12 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
         if visitors.was_dialled_by_member:
             name = format_shell_arguments(config.name)
             raise DialledError(
-                f"members of a cluster dial {config.peer_url}, so this node starts no second one",
-                hint="If it lost its data, upgrade the other members, run "
-                f"`kingbus member replace {name}` at one of them, and start it again. "
-                f"To start a new cluster, first run `kingbus member remove {name}` there, "
-                "or stop them.",
+                f"members of an existing cluster are connecting to {config.peer_url}, so this "
+                "node refuses to start a second cluster",
+                hint="If this node lost its data, upgrade the other members, run `kingbus "
+                f"member replace {name}` at one of them, and start it again. To start a new "
+                f"cluster instead, first run `kingbus member remove {name}` at one of the "
+                "other members, or stop them.",
             )
         return None
     _log.info("a cluster has this node as a member", told_by=found.sender_url)
@@ -136,7 +137,10 @@ def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
             LocalFileSystem().sync_directory(directory.path)
     except OSError as error:
         raise StorageError(f"cannot empty {directory.path}: {error}") from error
-    _log.info("this member was replaced; what an earlier attempt to start left is deleted")
+    _log.info(
+        "this member was replaced; deleted the files that an earlier failed start left in its "
+        "data directory"
+    )
 
 
 def _is_same_file(path: Path, other: Path | None) -> bool:
@@ -155,7 +159,10 @@ def rejoin_instructions(config: Config) -> str:
         pod, _, namespace = labels[:3]
         then = f"give it an empty volume: kubectl -n {namespace} delete pvc/data-{pod} pod/{pod}"
     command = f"kingbus member replace {format_shell_arguments(config.name, peer_url=url)}"
-    return f"To bring it back, run `{command}` at another member, unless that was done; then {then}"
+    return (
+        f"To bring this node back into the cluster, run `{command}` at another member, unless "
+        f"that was done; then {then}"
+    )
 
 
 class ReplacedError(KingbusError):

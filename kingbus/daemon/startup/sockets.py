@@ -86,7 +86,9 @@ async def check_replica_port_is_free(options: Options) -> None:
         except ListenError as error:
             key = "--listen" if options.standalone else "server.addr"
             raise ListenError(
-                f"{key}: {error}", hint="stop what listens there, or choose another address"
+                f"{key}: {error}",
+                hint="the port for replicas is not available: stop what listens there, or "
+                "choose another address",
             ) from error
         for each in listeners:
             await each.aclose()

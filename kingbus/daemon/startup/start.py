@@ -207,7 +207,8 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
     if prepared.path == "start" and len(prepared.bootstrap) == 1 and has_neighbours:
         _log.warning(
             "this node starts a new cluster by itself: initial-cluster names no other",
-            hint="For one cluster of several nodes, list them all there, or use kingbus join.",
+            hint="To form one cluster of several nodes, list all of them in initial-cluster, "
+            "or use kingbus join.",
         )
     if len(prepared.bootstrap) > 1:
         await runner(directory.write_file, UNCONFIRMED_START_FILE, b"")
@@ -226,8 +227,8 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
         stored = relays.state.peer_tls
         if stored is not None and stored.required and peer_mode == "disabled":
             raise RefusedError(
-                "tls.peer.mode is disabled, but this cluster lets no member in without a "
-                "certificate",
+                "tls.peer.mode is disabled, but this cluster requires a TLS certificate from "
+                "every member",
                 hint="Remove tls.peer.mode.",
             )
         return OpenedNode(

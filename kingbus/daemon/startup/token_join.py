@@ -111,8 +111,8 @@ class Introduction:
         if named is None or not is_pinned_ca_or_successor(named, self.former, token.fingerprint):
             raise AdmissionError(
                 "the certificate authority of this cluster is not the one in the token",
-                hint="check that --via is a member of the cluster that created the token; if it is,"
-                " create another token",
+                hint="check that --via names a member of the cluster that created the join "
+                "token; if it does, create another token",
             )
         # Keep only the verified CA certificate. The admin API's reply is not authenticated, so an
         # attacker could have appended further certificates to the PEM text.
@@ -206,7 +206,10 @@ def _members_only_dial(introduction: Introduction) -> Dial:
             introduction.cluster_id,
         ):
             await connection.aclose()
-            raise PeerUnreachableError(f"{url}: this is not a member of the cluster")
+            raise PeerUnreachableError(
+                f"{url}: the server's TLS certificate shows that this is not a member of the "
+                "cluster"
+            )
         return connection
 
     return dial_member

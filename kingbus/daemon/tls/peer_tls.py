@@ -369,7 +369,10 @@ class _PeerTlsContexts:
         if not self.trust.verifies_ownership_proof(
             member, sha256(certificate).digest(), proof.signature
         ):
-            return f"the certificate there is for {host}, but no member of this cluster answers"
+            return (
+                f"the peer's TLS certificate is valid for {host}, but no member of this cluster "
+                "has proved to be its owner"
+            )
         return doubt_receiver(hello, member)
 
 

@@ -53,15 +53,18 @@ def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
             yield finding(
                 "replica-not-applying",
                 name,
-                "it receives transactions but does not apply them",
+                "the replica receives transactions but does not apply them",
                 cause=" ".join(error.split()),
                 plural="receive transactions but do not apply them",
-                advice="on the replica: fix the cause, then `START REPLICA`" if error else "",
+                advice="on the replica: fix the cause of the applier's error, then `START REPLICA`"
+                if error
+                else "",
             )
         elif behind > LAG_WARNING_SECONDS:
             yield finding(
                 "replica-applies-late",
                 name,
-                f"it is {format_duration_rounded_down(behind)} behind in applying transactions",
+                f"the replica is {format_duration_rounded_down(behind)} behind in applying "
+                "transactions",
                 plural="are more than a minute behind in applying transactions",
             )

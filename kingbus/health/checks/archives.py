@@ -30,7 +30,9 @@ def contents(report: Report) -> Iterator[Finding]:
     if (missing := archive["files_missing"]) and not archive.get("backup_after_gap"):
         files = counted(missing, "file")
         yield finding(
-            "archive-gap", ARCHIVE_SUBJECT_NAME, f"it lacks {files}, and serves nothing before them"
+            "archive-gap",
+            ARCHIVE_SUBJECT_NAME,
+            f"the binlog archive lacks {files}, and serves nothing before that gap",
         )
 
 
@@ -51,10 +53,11 @@ def check_archive_lag(report: Report) -> Iterator[Finding]:
         yield finding(
             "archive-behind",
             ARCHIVE_SUBJECT_NAME,
-            f"it ends {format_duration_rounded_down(late)} ago: "
-            "later data would be lost if all members failed",
-            cause=f"{archive['files_behind']} closed files wait: the store takes less than the "
-            "source writes, or the archive is new",
-            action="wait while it catches up; otherwise use a faster store, or compression",
+            f"the binlog archive ends {format_duration_rounded_down(late)} ago: later data would "
+            "be lost if all members failed",
+            cause=f"{archive['files_behind']} closed binlog files wait for upload: the "
+            "archive's storage is slower than the source writes, or the archive is new",
+            action="wait while the archive catches up; otherwise use faster storage for it, "
+            "or compression",
             advice="watch it: `kingbus archive status`. `archive.compression: zstd` sends less",
         )

@@ -72,7 +72,11 @@ def _find_effects_of_lost_leader(
     ended = {row["name"] for row in member_rows(report) if row.get("has_ended")}
     for each in findings:
         if each.code == "commits-wait":
-            yield each, cause, f"commits at the {each.subject} wait for the relay"
+            yield (
+                each,
+                cause,
+                f"commits at the {each.subject} wait for the relay's semi-sync acknowledgement",
+            )
         elif each.code == "member-down" and each.subject not in ended:
             yield each, cause if cause and cause.code == "no-majority" else None, ""
 
@@ -116,7 +120,11 @@ def _find_effects_of_source_faults(
             for each in findings
             if each is not unready and (each.subject, each.action) == (name, unready.action)
         )
-        yield unready, next(alike, None), "a dead source would not be replaced"
+        yield (
+            unready,
+            next(alike, None),
+            "a dead source would not be replaced by an automatic failover",
+        )
 
 
 def _find_effects_of_server_faults(

@@ -29,7 +29,7 @@ def check_unreported_sources(report: Report) -> Iterator[Finding]:
             yield finding(
                 "source-unknown",
                 f"source of channel {channel}" if channel else "source",
-                "its state is unknown",
+                "the source's replication state is unknown",
                 cause=source["error"],
                 headline=f"source unknown: {source['error']}",
             ).of_channel(channel)
@@ -41,7 +41,7 @@ def failed_requests(report: Report) -> Iterator[Finding]:
         yield finding(
             "request-failed",
             report["node"]["name"],
-            f"GET {path} failed, so other faults may be hidden",
+            f"the admin API request GET {path} failed, so other faults may be hidden",
             cause=error,
             text=f"GET {path} failed: {error}",
         )

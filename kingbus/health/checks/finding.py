@@ -275,7 +275,8 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
         cause=first.cause if is_one_cause else PROBLEM_KINDS_BY_CODE[first.code].cause,
         advice=first.advice
         if is_one_advice
-        else f"{first.advice} (this is for {first.subject}; --json has each one)",
+        else f"{first.advice} (this advice is for {first.subject}; --json shows the advice for "
+        "each replica)",
     )
 
 

@@ -47,9 +47,9 @@ def check_disk_space(report: Report) -> Iterator[Finding]:
             yield finding(
                 "disk-small",
                 name,
-                f"its disk has {format_size(free)} free, and will be full before the "
-                "oldest files are purged",
-                cause=f"{described}, of which log and index have "
+                f"its disk has {format_size(free)} free, so the member will run out of space "
+                "before the oldest binlog files are purged",
+                cause=f"{described}, of which the member's Raft log and index use "
                 f"{format_size(measures['held_bytes'])} so far",
             )
 
@@ -88,9 +88,10 @@ def reach(report: Report) -> Iterator[Finding]:
     yield finding(
         "reserve-short",
         "cluster",
-        f"a replica that is disconnected for longer than {lasts} is cut off",
-        cause=f"{described}, which the source writes in {lasts} at the rate of "
-        f"the last ten minutes; files should be kept for replicas for {configured} "
+        f"a replica that is disconnected for longer than {lasts} is cut off, because the binlog "
+        "files that it needs are purged",
+        cause=f"{described}, and the source writes that much in {lasts} at the rate of the "
+        f"last ten minutes; binlog files should be kept for replicas for {configured} "
         "(retain.replicas-for)",
         action=f"set reserve-data-size to {enough} on every member and restart one at a time, or "
         "let an archive serve older files",
@@ -105,7 +106,8 @@ def check_disk_latency(report: Report) -> Iterator[Finding]:
             yield finding(
                 "disk-slow",
                 name,
-                f"one in a hundred writes to its log takes about {seconds:g} s or more",
+                "the member's disk is slow: one in a hundred writes to its log takes about "
+                f"{seconds:g} s or more",
             )
 
 
@@ -119,5 +121,6 @@ def open_files(report: Report) -> Iterator[Finding]:
             yield finding(
                 "open-files",
                 name,
-                f"it has {count} of at most {most} files open, and will soon refuse connections",
+                f"the member has {count} of at most {most} files open, and will soon refuse "
+                "connections",
             )

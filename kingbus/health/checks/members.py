@@ -51,11 +51,10 @@ def check_majority(report: Report) -> Iterator[Finding]:
         yield finding(
             "node-cut-off",
             own,
-            "it cannot reach the other members, which have a leader",
-            headline=f"{own} cannot reach the other members, which have a leader",
-            advice=f"{_REPAIR_NETWORK_ADVICE}. Meanwhile ask "
-            "another member: `kingbus doctor --admin "
-            f"{_admin_url(report, others[0])}`",
+            "this node cannot reach the other members, which have a leader",
+            headline=f"node {own} cannot reach the other members, which have a leader",
+            advice=f"{_REPAIR_NETWORK_ADVICE}. Meanwhile get the cluster's status from "
+            f"another member: `kingbus doctor --admin {_admin_url(report, others[0])}`",
         )
         return
     problem = f"nothing new is stored: {quorum}"
@@ -175,7 +174,7 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
         problem,
         is_mild=not had_more,
         headline=problem,
-        cause="both are needed for a majority, so the failure of either stops the cluster",
+        cause="both voters are needed for a majority, so the failure of either stops the cluster",
         action=action,
         advice=advice,
     )
@@ -190,11 +189,17 @@ def _advice_to_promote_learner(report: Report, quorum: Quorum) -> str:
     learners = [each["name"] for each in report["cluster"] if each["isLearner"]]
     ready = [name for name in learners if name not in quorum.lost]
     if catching_up := [name for name in ready if name in coming]:
-        return f"wait: {catching_up[0]} becomes a voter as soon as it has caught up"
+        return (
+            f"wait: learner {catching_up[0]} becomes a voter as soon as it has caught up with the "
+            "leader"
+        )
     if ready:
         return f"kingbus member promote {format_shell_arguments(ready[0])}"
     if coming:
-        return f"start {coming[0]}: it becomes a voter as soon as it has caught up"
+        return (
+            f"start {coming[0]}: that learner becomes a voter as soon as it has caught up with "
+            "the leader"
+        )
     return ""
 
 
@@ -213,9 +218,10 @@ def behind(report: Report) -> Iterator[Finding]:
             name,
             f"it is {problem}",
             is_mild=not stalls,
-            headline=f"{name} is {problem}; one more failure stalls commits",
-            advice="wait until `kingbus cluster upgrade-check` says yes, and restart no other "
-            "member meanwhile. If it does not catch up, check its disk and the network to it",
+            headline=f"member {name} is {problem}; one more member failure stalls commits",
+            advice="wait until `kingbus cluster upgrade-check` says yes, and restart no "
+            "other member meanwhile. If the lagging member does not catch up, check its disk "
+            "and the network to it",
         )
 
 
@@ -254,7 +260,7 @@ def listeners(report: Report) -> Iterator[Finding]:
             yield finding(
                 "listener-stopped",
                 member["name"],
-                "no replica can attach to it",
+                "the member's listener is not running, so no replica can attach to it",
                 is_mild=not is_needed,
                 headline="no member listens for replicas",
                 action=f"kingbus server start --admin {_admin_url(report, member['name'])} "

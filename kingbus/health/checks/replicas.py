@@ -66,7 +66,7 @@ def refused(report: Report) -> Iterator[Finding]:
         yield finding(
             replica_states.PROBLEM_CODE_BY_REPLICA_STATE[state],
             name,
-            f"it is {how}, and has stopped at {replica['last_seen']}",
+            f"the replica is {how}, and has stopped replicating at {replica['last_seen']}",
             text=f"{name} is {how}: {cause}",
             headline=f"{who} {how}",
             plural=f"are {how} (each because {cause})",
@@ -84,16 +84,17 @@ def lost(report: Report) -> Iterator[Finding]:
             yield finding(
                 "replica-cut-off",
                 f"replica {names.of(replica)}",
-                "it is cut off: the file that it was reading is purged",
+                "it is cut off: the file that it was reading is purged from the relay, so the "
+                "replica cannot resume",
                 plural="are cut off",
-                cause=f"it was last attached at {replica['last_seen']}, and the relay's files no "
-                "longer reach back that far",
+                cause=f"the replica was last attached at {replica['last_seen']}, and the "
+                "relay's binlog files no longer reach back that far",
                 # The replica may have read the file to its end, so advise restarting it before
                 # rebuilding it.
                 action=PROBLEM_KINDS_BY_CODE["replica-away"].action,
-                advice="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
-                f"purged transactions. Then rebuild it: `{instance_seed_command()}`. "
-                + _forget_advice(replica),
+                advice="on the replica: `START REPLICA`. If that fails with error 1236, the "
+                "replica lacks purged transactions. Then rebuild it: "
+                f"`{instance_seed_command()}`. " + _forget_advice(replica),
             )
 
 
@@ -123,8 +124,8 @@ def away(report: Report) -> Iterator[Finding]:
             text=f"{name} is away{soon}",
             headline=most,
             plural="are away" + (f", and {_CUT_OFF_SOON_TEXT}" if is_urgent else ""),
-            cause=f"it was last attached at {replica['last_seen']}: it was stopped, got an error, "
-            f"or cannot reach the members{unlisted}",
+            cause=f"the replica was last attached at {replica['last_seen']}: it was stopped, "
+            f"got an error, or cannot reach the members{unlisted}",
             advice=f"{PROBLEM_KINDS_BY_CODE[code].advice}. {_forget_advice(replica)}",
         )
         yield _add_advice_to_move_replica(found, report, replica)
@@ -178,7 +179,11 @@ def _describe_silent_member_cause(report: Report) -> str:
     does not answer.
     """
     silent = [row["name"] for row in member_rows(report) if row["state"] == "no answer"]
-    return f". Or it is still at {', '.join(silent)}, which gives no answer" if silent else ""
+    return (
+        f". Or the replica is still connected to member {', '.join(silent)}, which gives no answer"
+        if silent
+        else ""
+    )
 
 
 def _replica_forget_command(replica: SeenReplicaData) -> str:
@@ -189,7 +194,10 @@ def _replica_forget_command(replica: SeenReplicaData) -> str:
 
 
 def _forget_advice(replica: SeenReplicaData) -> str:
-    return f"If it is gone for good, or has a new server_uuid: `{_replica_forget_command(replica)}`"
+    return (
+        "If the replica is gone for good, or has a new server_uuid: "
+        f"`{_replica_forget_command(replica)}`"
+    )
 
 
 def _rebuild_advice(replica: SeenReplicaData) -> str:

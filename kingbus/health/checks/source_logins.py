@@ -32,10 +32,11 @@ def check_refused_source_logins(logins: Iterable[SourceLoginData]) -> Iterator[F
         yield finding(
             "queries-refused",
             format_user_name(login),
-            "its statements fail, as the source refuses the account "
+            "this user's forwarded statements fail, as the source refuses the account "
             f"{escape_and_truncate(login['queries_as'])}",
             cause=login["reason"],
             action=command,
-            advice=f"store the account's password: `{command}`. If the account is locked, expired "
-            "or missing, or is not for this node's host, correct that at the source",
+            advice=f"store the source account's current password: `{command}`. If the account "
+            "is locked, expired or missing, or is not for this node's host, correct that at "
+            "the source",
         )

@@ -95,10 +95,12 @@ def waiting(report: Report) -> Iterator[Finding]:
             yield finding(
                 "commits-wait",
                 name,
-                f"{COMMITS_WAIT_TEXT}, which has no leader",
+                f"{COMMITS_WAIT_TEXT}, whose cluster has no leader",
                 headline=COMMITS_WAIT_TEXT,
-                action="bring a majority of the members back",
-                advice=f"bring a majority of the members back. {release(address)}",
+                action="bring a majority of the members back, so that the cluster can elect "
+                "a leader",
+                advice="bring a majority of the members back, so that the cluster can elect "
+                f"a leader. {release(address)}",
             ).of_channel(channel)
         return
     for channel, source in receiver_status_by_channel(report).items():
@@ -113,10 +115,12 @@ def waiting(report: Report) -> Iterator[Finding]:
             _format_source_name(source, channel),
             text,
             headline=text,
-            cause="nothing is pulled from it, and it has semi-sync on",
+            cause="the source has semi-sync on, but nothing is pulled from it, so nobody "
+            "acknowledges its commits",
             action=cause.action,
-            advice=f"{cause.advice.removesuffix('.')}. Do not shut the source down or switch its "
-            "semi-sync off by hand: both confirm the waiting commits",
+            advice=f"{cause.advice.removesuffix('.')}. Do not shut the source down or switch "
+            "its semi-sync off by hand: both confirm the waiting commits to applications, "
+            "although the relay lacks them",
         ).of_channel(channel)
 
 
@@ -172,7 +176,9 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
     # that hint names the actual GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
     code = code if code in _FAILURE_TEXT_BY_CODE else "source-error"
-    problem = _FAILURE_TEXT_BY_CODE.get(code, "the relay receives nothing from it")
+    problem = _FAILURE_TEXT_BY_CODE.get(
+        code, "the relay receives no binlog events from this source"
+    )
     cause = error.removesuffix(f" ({hint})")
     what = f"source {status}"
     # If the replication error comes with a hint, an operator has to make a decision and a retry
@@ -218,7 +224,9 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
             yield finding("source-setting", name, problem, cause=error)
     if (behind := source.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS:
         yield finding(
-            "source-lag", name, f"the relay is {format_duration_rounded_down(behind)} behind it"
+            "source-lag",
+            name,
+            f"the relay is {format_duration_rounded_down(behind)} behind this source",
         )
     codes = {problem["code"] for problem in source.get("problems") or ()}
     is_reported = codes & {"semi-sync-off", "semi-sync-timed-out", "semi-sync-shared"}
@@ -226,9 +234,9 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
         yield finding(
             "semi-sync-off",
             name,
-            "it commits without waiting for the relay, though semi-sync is configured",
-            cause="semi-sync is not installed there, or off, as after a restart that forgot the "
-            "setting",
+            "the source commits without waiting for the relay, though semi-sync is configured",
+            cause="semi-sync is not installed on the source, or is off, as after a restart "
+            "that lost the setting",
         )
 
 
@@ -256,11 +264,12 @@ def check_source_retention(report: Report) -> Iterator[Finding]:
             yield finding(
                 "source-purges",
                 _format_source_name(source, channel),
-                f"{when} it may purge transactions that the relay has not received",
-                cause=f"it keeps {kept}, but the relay's newest event is "
+                f"{when} the source may purge transactions that the relay has not received",
+                cause=f"the source keeps {kept}, but the relay's newest event is "
                 f"{format_duration_rounded_down(lacks)} old",
                 action=action,
-                advice=f"until the relay has caught up, {action}. {_CLOUD_RETENTION_ADVICE}",
+                advice="keep the source's binlog files longer until the relay has caught up, "
+                f"{action}. {_CLOUD_RETENTION_ADVICE}",
             )
 
 
@@ -287,8 +296,9 @@ def clocks(report: Report) -> Iterator[Finding]:
             yield finding(
                 "clock-differs",
                 _format_source_name(source, channel),
-                f"its clock is {abs(ahead)} s {way} that of the leader",
-                cause="one of the clocks is wrong, or was when the receiver connected",
+                f"its clock is {abs(ahead)} s {way} that of the leader of the relay cluster",
+                cause="the source's or the leader's clock is wrong, or was wrong when the "
+                "relay connected to the source",
             )
 
 

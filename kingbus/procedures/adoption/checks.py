@@ -56,7 +56,8 @@ def check_server_can_be_moved(
             f"{survey.facts.address} has transactions that the source lacks, as from a second "
             "source or a local statement, so it must never be "
             f"promoted: {abbreviate_gtid_set(survey.foreign)}",
-            hint=f"attach it with its data as it is: {again} --no-promote",
+            hint="to attach the server with its present data, as a replica that is never "
+            f"promoted, run: {again} --no-promote",
         )
 
 
@@ -70,19 +71,21 @@ def _check_restored_backup(survey: Survey) -> None:
         if survey.channels or survey.foreign:
             raise KingbusError(
                 f"{facts.address} has no transaction in common with the source of this relay",
-                hint="check the address and --channel. To give it this source as well, load a dump "
-                "of the source there first",
+                hint="check the server's address and --channel. To make the server replicate "
+                "from this source as well, first load a dump of the source into it",
             )
         variable = "gtid_slave_pos" if facts.dialect.is_mariadb else "gtid_purged"
         raise InexactRewindError(
-            "it has no transaction in common with the source. If it was restored from a backup of "
-            f"the source, it is enough to set its {variable} to the GTIDs of that backup"
+            "the server has no transaction in common with the source. If the server was restored "
+            f"from a backup of the source, it is enough to set its {variable} to the GTIDs of "
+            "that backup"
         )
     for other in (each for each in survey.channels if each.gtids.overlaps(known)):
         raise KingbusError(
-            f"the {other.label} of {facts.address} leads to another primary that was copied from "
-            "the source, and has gone its own way since",
-            hint="check --channel, which must name the relay's channel for that primary",
+            f"the {other.label} of {facts.address} replicates from another primary, which was "
+            "copied from the relay's source but has gone its own way since and has different data",
+            hint="check --channel, which must name the kingbus channel that relays the "
+            "primary from which this server replicates",
         )
 
 
@@ -91,10 +94,11 @@ def _check_strict_mode(survey: Survey) -> None:
     facts = survey.facts
     if survey.is_strict and not facts.unlogged and (ahead := _local_gtids_ahead_of_source(survey)):
         raise KingbusError(
-            f"{facts.address} has logged {ahead} itself, so with gtid_strict_mode its applier "
-            "would stop at the source's next transaction",
-            hint="run there: SET GLOBAL gtid_strict_mode = OFF. Then repeat the command with "
-            "--no-promote",
+            f"{facts.address} has written {ahead} to its binary log itself, so with "
+            "gtid_strict_mode its replication SQL thread would stop at the source's next "
+            "transaction",
+            hint="run on that server: SET GLOBAL gtid_strict_mode = OFF. Then repeat the "
+            "command with --no-promote",
         )
 
 
@@ -113,7 +117,8 @@ def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
     if link.apply_error:
         raise KingbusError(
             f"{facts.address} does not replicate: {link.apply_error}",
-            hint=f"fix the cause, and run there before you repeat the command: {start}",
+            hint="fix the replication error, and run this on the server before you repeat "
+            f"the command: {start}",
         )
     if facts.is_applier_blocked and not stays:
         raise blocked_applier_error(facts.address)
@@ -130,7 +135,8 @@ def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
         raise KingbusError(
             f"the {channel.label} of {facts.address} replicates by file and position, and cannot "
             "catch up now, so its position in the source's GTIDs is unknown",
-            hint=f"let it catch up and change it to {option}; then repeat the command",
+            hint=f"let the replica catch up, and change its replication channel to {option}; "
+            "then repeat the command",
         )
 
 
@@ -138,7 +144,8 @@ def blocked_applier_error(address: str) -> NotYetError:
     return NotYetError(
         f"the applier of {address} waits for a lock of another session, so it could not be stopped "
         "for the move",
-        hint="see SHOW PROCESSLIST there, and repeat the command once that session has ended",
+        hint="find the blocking session with SHOW PROCESSLIST on the replica, and repeat the "
+        "command once that session has ended",
     )
 
 
@@ -168,8 +175,9 @@ def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
         raise error(
             f"{survey.facts.address} replicates by file and position, and its gtid_executed lacks "
             f"{abbreviate_gtid_set(holes)}, which it would get again",
-            hint="if it lags, let it catch up. If its tables already have these transactions, add "
-            "them to its gtid_purged. Then repeat the command",
+            hint="if the replica is only lagging, let it catch up. If its tables already "
+            "contain the missing transactions, add their GTIDs to its gtid_purged. Then "
+            "repeat the command",
         )
 
 
@@ -183,7 +191,8 @@ def _check_gtid_domains_differ(survey: Survey) -> None:
             raise KingbusError(
                 f"the {other.label} of {survey.facts.address} has another source in the same GTID "
                 f"domain {shared[0]}, so the server cannot replicate from the relay by GTID",
-                hint="check --channel. Otherwise give each source a gtid_domain_id of its own",
+                hint="check that --channel names the right kingbus channel. Otherwise give "
+                "each source server its own gtid_domain_id",
             )
 
 
@@ -197,7 +206,8 @@ def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
         why = f": {relay.error}" if relay.error else ""
         error = NotYetError if relay.status == "connecting" else KingbusError
         raise error(
-            f"{address} is replicating, but the relay's receiver is {relay.status}{why}",
+            f"{address} is replicating, but the relay is not receiving from the source: the "
+            f"relay's receiver is {relay.status}{why}",
             hint="kingbus source status",
         )
     had = _applied_gtids(survey).union(channel.seen) if channel else _applied_gtids(survey)
@@ -205,7 +215,8 @@ def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
         survey.facts, had.intersect(survey.history.gtids), relay.executed
     ):
         raise NotYetError(
-            f"the relay has not yet received what {address} has: {abbreviate_gtid_set(ahead)}",
+            f"the relay has not yet received these transactions of the source, which {address} "
+            f"already has: {abbreviate_gtid_set(ahead)}",
             hint="kingbus source status",
         )
 
@@ -231,13 +242,15 @@ def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
                 f"{address} replicates through {facts.address}, which leaves changes out: "
                 f"{escape_and_truncate(', '.join(filters), _NAME_LIST_CHARS_MAX)}. "
                 "The relay would send them all",
-                hint=f"give {address} the same replication filters first, or {_LEAVE_REPLICA_HINT}",
+                hint=f"first give {address} the same replication filters as {facts.address}, "
+                f"or {_LEAVE_REPLICA_HINT}",
             )
         if (delay := max((each.delay for each in feeding), default=0)) > link.delay:
             raise KingbusError(
                 f"{address} replicates through {facts.address}, which applies with a delay of "
                 f"{delay} s. The relay would send everything at once",
-                hint=f"give {address} that delay first, or {_LEAVE_REPLICA_HINT}",
+                hint=f"first give {address} a replication delay of {delay} s, or "
+                f"{_LEAVE_REPLICA_HINT}",
             )
     if survey.tables is None or survey.source_tables is None:
         return
@@ -246,7 +259,8 @@ def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
         raise error(
             f"{address} lacks tables of the source, and {link.address} cannot be asked whether it "
             f"filters them out: {_format_tables(missing)}",
-            hint=f"let this user log in at {link.address}, or let {address} catch up",
+            hint=f"allow the MySQL user of --as to log in at {link.address}, or wait until "
+            f"{address} has caught up",
         )
     _check_no_table_loses_updates(survey, channel)
 
@@ -266,9 +280,9 @@ def _check_no_table_loses_updates(survey: Survey, channel: Channel) -> None:
         raise KingbusError(
             f"the {channel.label} of {survey.facts.address} also brings transactions that the "
             f"relay lacks, and these tables would no longer be updated: {_format_tables(extra)}",
-            hint=f"{_LEAVE_REPLICA_HINT}. If it does not need them, "
-            "stop the channel, and run there what "
-            f"`kingbus replica sql --user USER{name}` prints; then repeat the command",
+            hint=f"{_LEAVE_REPLICA_HINT}. If the replica does not need those tables, stop its "
+            "replication channel, and run on it the statements that `kingbus replica sql "
+            f"--user USER{name}` prints; then repeat the command",
         )
 
 
@@ -290,13 +304,15 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
         # of the data. Replication cannot bring them back, because a replica skips events that carry
         # its own server id.
         raise InexactRewindError(
-            f"it has lost transactions that it wrote: {abbreviate_gtid_set(lost)}"
+            "the server has lost transactions that it wrote while it was the source: "
+            f"{abbreviate_gtid_set(lost)}"
         )
     missing = subtract_known_gtids(facts, survey.purged, applied)
     if channel is None:
         if missing:
             raise InexactRewindError(
-                f"the relay no longer has {abbreviate_gtid_set(missing)}, which it lacks"
+                f"the relay no longer has {abbreviate_gtid_set(missing)}, and the server still "
+                "needs these transactions"
             )
     else:
         if not facts.dialect.is_mariadb:
@@ -307,13 +323,16 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
                 f"{facts.address} has not yet applied "
                 f"{abbreviate_gtid_set(missing)}, which the relay "
                 "cannot send",
-                hint="repeat the command once it has applied them",
+                hint="repeat the command once the replica has applied those transactions "
+                "from its current source",
             )
     if stray := _gtid_position_not_in_relay(survey):
         error = NotYetError if channel is not None and _is_catching_up(channel) else KingbusError
         raise error(
-            f"{facts.address} would continue after {stray}, which is no transaction of the source",
-            hint="repeat the command once it has applied another transaction of the source",
+            f"{facts.address} would continue replicating after the GTID {stray}, which is no "
+            "transaction of the source",
+            hint="repeat the command once the replica has applied another transaction of the "
+            "source",
         )
 
 

@@ -100,7 +100,8 @@ class ChannelMover:
                     f"{self._server.address} has not applied its relay log within "
                     f"{RELAY_LOG_APPLY_SECONDS_MAX:g} s, which a "
                     "change from file positions to GTIDs needs",
-                    hint="repeat the command once it has caught up",
+                    hint="repeat the command once the replica's SQL thread shows that it has "
+                    "caught up",
                 )
             time.sleep(_POLL_SECONDS)
 
@@ -120,9 +121,11 @@ class ChannelMover:
             for link in (each for each in self._server.replica_status() if not each.is_stopped):
                 if link.delay or link.seconds_behind > RELAY_LOG_APPLY_SECONDS_MAX:
                     raise KingbusError(
-                        f"the position of {self._server.address} must be set, but stopping its "
-                        f"channel from {link.address} for that would discard its relay log",
-                        hint="repeat the command while that channel is stopped or has caught up",
+                        f"gtid_slave_pos must be set on {self._server.address}, which requires "
+                        f"stopping its replication channel from {link.address}, but that would "
+                        "discard its relay log",
+                        hint="repeat the command while that replication channel is stopped "
+                        "or has applied its relay log",
                     )
                 resume.callback(self._restore_threads, link)
                 self._run_on_channel(self._dialect.stop, link.name)

@@ -98,7 +98,8 @@ def plan(
         raise OwnTransactionsError(
             f"{facts.address} was the source, and has transactions that no replica has: "
             f"{abbreviate_gtid_set(stranded)}",
-            hint=f"to see and save them: kingbus source rejoin {facts.address} --as USER",
+            hint="to list and save those transactions, run: kingbus source rejoin "
+            f"{facts.address} --as USER",
         )
     stays = channel is not None and not _needs_change_source(channel, wish)
     check_server_can_be_moved(
@@ -153,13 +154,23 @@ def _list_planned_changes(
     wish: AdoptionRequest,
 ) -> Iterator[tuple[Step, str]]:
     if facts.semi_sync is not None and (facts.semi_sync.is_enabled or facts.persisted_semi_sync):
-        yield Step.SEMI_SYNC_OFF, "switch semi-sync off there, so that its applier never waits"
+        yield (
+            Step.SEMI_SYNC_OFF,
+            (
+                "switch semi-sync off on this replica, so that its applier never waits for "
+                "acknowledgements"
+            ),
+        )
     if not _stays_read_only(facts):
         yield Step.READ_ONLY, "make it read-only"
     if any(not each.link.is_stopped for each in duplicates):
         yield (
             Step.STOP_DUPLICATES,
-            f"stop {_format_channel_names(duplicates)}, which brings the same transactions",
+            (
+                f"stop {_format_channel_names(duplicates)}, which "
+                "delivers the source's transactions "
+                "a second time"
+            ),
         )
     if channel is None:
         yield Step.POINT, f"create {f'the channel {name!r}' if name else 'a channel'} to the relay"
@@ -203,11 +214,13 @@ def _list_operator_notes(survey: Survey, channel: Channel | None) -> Iterator[st
     address = survey.facts.address
     for other in (each for each in survey.channels if each.origin is Origin.UNKNOWN):
         yield (
-            f"the {other.label} of {address} has received nothing, and stays as it is. Remove it "
-            "if it leads to a server that has the source's transactions"
+            f"the {other.label} of {address} has received nothing so far, so its source is "
+            "unknown and it was left unchanged. Remove that replication channel if it leads to a "
+            "server that has the source's transactions"
         )
     if channel is not None and channel.origin is Origin.INDIRECT and not channel.upstreams:
         yield (
-            f"{channel.link.address} could not be asked. If it has a delay or filters, {address} "
-            "needs the same from now on"
+            f"the intermediate primary {channel.link.address} could not be queried. If it has a "
+            f"replication delay or filters, configure the same on {address}, which bypasses it "
+            "from now on"
         )

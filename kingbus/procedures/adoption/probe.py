@@ -73,7 +73,11 @@ class Probe:
         members = attachment.nodes_by_preference(self._relay.sources)
         nodes = [Address(host=each["host"], port=each["port"]) for each in members]
         if not nodes:
-            raise KingbusError("no member listens for replicas", hint="kingbus server start")
+            raise KingbusError(
+                "no member listens for replicas, so the server has no relay address to replicate "
+                "from",
+                hint="kingbus server start",
+            )
         return list(self._listeners) or nodes
 
     def prove(
@@ -229,7 +233,10 @@ class Probe:
         """
         peer = identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb)
         if peer and peer not in self._relay.state().own:
-            return f"another server or another channel of the relay answers there ({peer})"
+            return (
+                "the address is answered by another server, or by another channel of the relay, "
+                f"with the identity {peer}"
+            )
         if link.receive_error and not link.is_dump_refused:
             return str(link.receive_error)
         return "" if peer else f"no answer within {CONNECT_SECONDS_MAX:g} s"
@@ -248,12 +255,16 @@ def remove_leftover_probe_channel(server: Server) -> None:
 def _hint_for_login_failures(failures: str) -> str:
     if "(error 2026)" in failures or "SSL" in failures or "TLS" in failures:
         return (
-            "its channel keeps its TLS settings, so the listener needs a certificate (tls.server) "
-            "that they accept. --relay-ca names the file on that server with the relay's CA"
+            "the replica keeps its TLS settings, so the relay needs a certificate (tls.server) "
+            "that those settings accept. Use --relay-ca to name the file on the replica that "
+            "holds the relay's CA"
         )
     if "(error 1045)" in failures or "denied" in failures:
         return (
-            "check that this is the address of a listener (--listener), and the login of "
-            "--replica-user if you have named one"
+            "check that the relay accepts replicas at this address (--listener). If you gave "
+            "--replica-user, check its name and password too"
         )
-    return "name an address at which that server reaches the relay with --listener HOST:PORT"
+    return (
+        "use --listener HOST:PORT to name an address at which the database server can reach the "
+        "relay"
+    )

@@ -192,21 +192,33 @@ class Adoption:
         if not facts.dialect.has_channels:
             raise KingbusError(
                 f"{self._address} is older than MySQL 5.7",
-                hint="attach it by hand: kingbus replica sql --user USER --replica-version 5.6",
+                hint="attach the server manually with the statements from: kingbus replica "
+                "sql --user USER --replica-version 5.6",
             )
         check(facts, rights.REQUIRED_PRIVILEGES)
         roles.check_new_replica_can_join(member, options.channel, options.account, server, facts)
         if not entry.identity and len(roles.entries(member, options.channel)) > INSTANCES_MAX:
             hint = "kingbus instance list"
-            raise KingbusError(f"{INSTANCES_MAX} instances are recorded already", hint=hint)
+            raise KingbusError(
+                f"{INSTANCES_MAX} instances are recorded already, which is the maximum number of "
+                "database servers",
+                hint=hint,
+            )
         if entry.role == ROLE_SEEDING:
-            raise InexactRewindError("a copy to it has begun, and has not ended")
+            raise InexactRewindError(
+                "the copying of data to this server has begun, and has not ended"
+            )
         if facts.loading:
-            raise KingbusError(f"{self._address}: {facts.loading}", hint="wait until it has ended")
+            raise KingbusError(
+                f"{self._address}: {facts.loading}",
+                hint="wait until the data import on that server has ended, then repeat the command",
+            )
         if rewind.is_pending(server):
             again = options.account.command("rejoin", self._address)
             raise OwnTransactionsError(
-                f"a rewind of {self._address} was interrupted", hint=f"finish it: {again} --rewind"
+                f"a rewind of {self._address} was interrupted while it was undoing the server's "
+                "own transactions",
+                hint=f"finish it: {again} --rewind",
             )
 
     def _check_tables(self, survey: Survey, planned: Plan) -> None:
@@ -225,7 +237,9 @@ class Adoption:
             try:
                 self._suspects = contents.suspects(self._server, source)
             except ServerError as error:
-                self.notes.append(f"its tables were not compared with the source's: {error}")
+                self.notes.append(
+                    f"the replica's tables were not compared with the source's: {error}"
+                )
             is_running = link and link.applies and link.receives == "Yes"
             if self._suspects and (is_running or not facts.lacks(look(source).executed)):
                 self._recheck_missing_tables()
@@ -242,9 +256,11 @@ class Adoption:
         self._suspects = {}
         if lacking:
             raise _LacksTablesError(
-                f"{self._address} must never be promoted, because it lacks tables of the source, "
-                f"or their rows: {escape_and_truncate(', '.join(map(str, lacking)), 300)}",
-                hint=f"attach it with its data as it is: {self._wish.command} --no-promote",
+                f"{self._address} must never be promoted to source, because it lacks these tables "
+                "of the source, or their rows: "
+                f"{escape_and_truncate(', '.join(map(str, lacking)), 300)}",
+                hint="to attach the server with its present data, as a replica that is never "
+                f"promoted, run: {self._wish.command} --no-promote",
             )
 
     def _connect_to_source(self) -> "closing[Server]":
@@ -268,8 +284,8 @@ class Adoption:
             self._probe.nodes()
             kind = "can have only one channel" if facts.has_one_channel else "uses semi-sync"
             self.notes.append(
-                f"{self._address} {kind}, so trying its login at the relay pauses its receiver. "
-                "Only the real run does that"
+                f"{self._address} {kind}, so testing its login at the relay would pause its "
+                "replication I/O thread. Only the real run tests the login, not this dry run"
             )
             return None
         route = self._probe.prove(self._server, facts, link, planned.tls)
@@ -328,10 +344,16 @@ class Adoption:
         try:
             undo.close()
         except KingbusError as error:
-            return f"{self._address} could not be put back either ({error}); repeat the command"
+            return (
+                f"{self._address} could not be put back into its previous state either ({error}); "
+                "repeat the command"
+            )
         if move.is_final:
-            return f"{self._address} stays attached to the relay, but is not recorded"
-        return f"{self._address} is as it was before"
+            return (
+                f"{self._address} stays attached to the relay as a replica, but is not recorded "
+                "in the cluster's list of servers"
+            )
+        return f"{self._address} is as it was before this command ran"
 
     @contextmanager
     def _marking_partial_copy(self) -> Iterator[None]:
@@ -381,7 +403,8 @@ class Adoption:
                 return
         raise KingbusError(
             f"a long write or a table lock keeps {self._address} from becoming read-only",
-            hint="see SHOW PROCESSLIST there, and repeat the command once that has ended",
+            hint="find the blocking session with SHOW PROCESSLIST on that server, and repeat "
+            "the command once the session has finished",
         )
 
     def _point_channel_at_relay(
@@ -400,8 +423,8 @@ class Adoption:
         self._report(f"attached {self._address} to the relay at {route.node}{user}")
         if group_name and len(self._probe.nodes()) > 1 and not facts.dialect.has_source_lists:
             self.notes.append(
-                f"{self._address} moves to another node only while a guard runs; "
-                "--listener attaches servers to a load balancer"
+                f"if its relay node fails, {self._address} moves to another node only while a "
+                "guard runs; alternatively, use --listener to attach servers to a load balancer"
             )
         if planned.channel is not None and planned.channel.origin is not Origin.RELAY:
             self.notes.append(THIRD_PARTY_TOOLS_NOTE)
@@ -475,11 +498,15 @@ class Adoption:
                 identify_connected_server(link, is_mariadb=now.dialect.is_mariadb) in relay.own
             )
             if not (link.receives == "Yes" and is_at_relay and link.read_until[0] and link.applies):
-                return str(link.receive_error) or "the replica is still connecting"
+                return str(link.receive_error) or "the replica is still connecting to the relay"
             connected_at = connected_at or time.monotonic()
             has_applied = not now.lacks(relay.executed) or now.executed != before.executed
             is_working = link.delay or time.monotonic() > connected_at + APPLIER_WATCH_SECONDS
-            return None if has_applied or is_working else "it has applied nothing yet"
+            return (
+                None
+                if has_applied or is_working
+                else "the replica is connected, but has applied no transaction yet"
+            )
 
         try:
             Loop(self._member, CONNECT_SECONDS_MAX, self._report, quiet=5.0).run(turn)
@@ -515,7 +542,9 @@ class Adoption:
             statements.detach_statements(dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
         )
         for duplicate in planned.duplicates:
-            self._report(f"removed the {duplicate.label}, which brought the same transactions")
+            self._report(
+                f"removed the {duplicate.label}, which delivered the same transactions as the relay"
+            )
         if Step.SEMI_SYNC_OFF in planned.changes:
             server.perform(statements.disable_semi_sync_statements(before))
         if Step.DISABLE_EVENTS in planned.changes:

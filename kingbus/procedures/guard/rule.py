@@ -96,7 +96,11 @@ def decide(
     if not ready:
         return Action(Do.WATCH, why=obstacle)
     if is_patient and not view.get("lost_commits"):
-        return Action(Do.WATCH, why="the source may still return (--patience)")
+        return Action(
+            Do.WATCH,
+            why="waiting for the time given with --patience, because the unreachable source may "
+            "still return",
+        )
     return Action(Do.PROMOTE, ready[0])
 
 
@@ -130,7 +134,10 @@ def readiness(
     fit, why = choose(view, judgements, cool_down=cool_down)
     best = next((each for each in judgements if fit and each.address == fit[0]), None)
     if best is not None and (best.seconds_behind or 0) > BACKLOG_SECONDS_MAX:
-        return "", f"{best.address} would first need over {BACKLOG_SECONDS_MAX} s for its backlog"
+        return "", (
+            f"{best.address} would first need over {BACKLOG_SECONDS_MAX} s for its backlog of "
+            "unapplied transactions"
+        )
     return fit[0] if fit else "", why
 
 

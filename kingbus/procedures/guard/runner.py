@@ -174,7 +174,8 @@ class Guard:
         """
         if self._view is None or not self._is_approved(self._view, address):
             raise UnapprovedAddressError(
-                f"the guard does not log in at {address}, which no administrator has approved",
+                f"the guard does not log in at {address}, because no administrator has approved "
+                "that server address for automatic failover",
                 hint=format_approve_command(address),
             )
 
@@ -260,7 +261,9 @@ class Guard:
             self._testimony.save()
         except OSError as error:
             self._say(
-                "testimony", f"a restart of this guard would forget what it has seen: {error}"
+                "testimony",
+                "cannot save the evidence that the source may have run without semi-sync, so "
+                f"a restart of this guard would forget it: {error}",
             )
 
     def _follow(self, view: GuardViewData) -> None:
@@ -294,7 +297,11 @@ class Guard:
                 )
         except AdminApiError as error:
             if error.status in _REJECTED_HTTP_STATUSES:
-                self._say("record", f"the candidates are not recorded: {error.explain()}")
+                self._say(
+                    "record",
+                    "the failover candidates given with --candidate are not recorded in the "
+                    f"cluster: {error.explain()}",
+                )
 
     def _entries(self, view: GuardViewData) -> dict[str, Instance]:
         """Return the known database servers by address, including those that cluster nodes of older
@@ -401,7 +408,9 @@ class Guard:
         instances.
         """
         others = [each for each in judged if each.address != view["source"]]
-        excluded = dict.fromkeys(failed, "its promotion has just failed; see the guard's output")
+        excluded = dict.fromkeys(
+            failed, "its promotion has just failed; the output of `kingbus source guard` shows why"
+        )
         if named := self._options.candidates:
             unnamed = [each.address for each in others if each.address not in named]
             excluded |= dict.fromkeys(unnamed, "the guard's --candidate options do not name it")

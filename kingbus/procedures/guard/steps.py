@@ -131,7 +131,10 @@ class GuardStepExecutor:
                 # a former source resets its GTIDs too, which would look like a wipe.
                 if server.holds(REJOIN_LOCK):
                     self._update_instance_record(view, entry, is_wiped=True)
-                    self.report(f"{entry.address} was wiped, and is left alone")
+                    self.report(
+                        f"{entry.address} was wiped, and is left alone by the guard until its "
+                        "data has been restored"
+                    )
             elif entry.role == ROLE_SOURCE:
                 self._perform_step_at_source(do, server, view, entry, facts.started)
             elif do is Do.FENCE:
@@ -148,7 +151,8 @@ class GuardStepExecutor:
         with closing(self.options.account.at(self.options.address)) as server:
             if not server.holds(LOCK):
                 raise ConcurrentPromotionError(
-                    f"another command or a guard is at work at {server.address}"
+                    f"another command or a guard is at work at {server.address}, and holds its "
+                    "promotion lock"
                 )
             yield server
 

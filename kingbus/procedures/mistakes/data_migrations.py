@@ -172,7 +172,8 @@ class DataMigrationFinder:
                 table=table,
                 gtid=hit["gtid"],
                 columns=columns,
-                text=f"{text}; the rows of the mistake were missing or wrong then",
+                text=f"{text}; at that time, the rows that the unwanted transactions had "
+                "changed were missing or wrong",
                 is_dependent=bool(updates.backfill or sources),
             )
         deletes = self._history.after(
@@ -192,7 +193,8 @@ class DataMigrationFinder:
                 table=table,
                 gtid=hit["gtid"],
                 columns=columns,
-                text=f"{text}; the rows of the mistake were missing or wrong then",
+                text=f"{text}; at that time, the rows that the unwanted transactions had "
+                "changed were missing or wrong",
                 is_dependent=bool(columns),
             )
 

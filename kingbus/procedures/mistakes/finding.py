@@ -30,8 +30,8 @@ def search(
     """
     connection = int(given.get("connection", 0)) or None
     too_old = KingbusError(
-        "the node is too old to search by connection",
-        hint="Upgrade it, or ask another with --admin.",
+        "this node runs a kingbus version that is too old to search by connection id",
+        hint="Upgrade the node, or name another node with --admin.",
     )
 
     def checked(line: Mapping[str, Any]) -> None:

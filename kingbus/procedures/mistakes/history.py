@@ -91,8 +91,8 @@ class RelayLogClient:
         """
         if lacking and selection.gtids is None:
             raise KingbusError(
-                "the selection is not certain: the relay lacks "
-                f"{escape_and_truncate(str(lacking), 200)}",
+                "the selection is not certain to be complete, because the relay lacks these "
+                f"transactions of the server: {escape_and_truncate(str(lacking), 200)}",
                 hint=RELAY_BEHIND_HINT,
             )
         return select(self._api, self._channel, selection, summary)
@@ -154,7 +154,10 @@ class RelayLogClient:
             take, file=file, ranges=ranges, channel=self._channel, seconds=RESPONSE_LINE_SECONDS_MAX
         )
         if ahead or left:
-            raise KingbusError(f"the node has not sent all of the transactions in {file}")
+            raise KingbusError(
+                "the relay node has not sent all of the requested transactions in the binlog "
+                f"file {file}"
+            )
 
     def read_later_transactions(self, first: FoundTransaction, into: LaterLog, bar: Update) -> None:
         """Stream from the relay all transactions after `first` that may have changed the tables
@@ -166,7 +169,11 @@ class RelayLogClient:
                 into.cutter.take(base64.b64decode(line["data"]))
             else:
                 into.cutter.has_checksums = line["has_checksums"]
-                bar(description="reading the later log", completed=line["read"], total=line["size"])
+                bar(
+                    description="reading the later log for changes to the same tables",
+                    completed=line["read"],
+                    total=line["size"],
+                )
 
         names = format_table_patterns(into.names)
         self._api.get_binlog_since(
@@ -208,7 +215,9 @@ class RelayLogClient:
             if not last["is_cut"]:
                 return
             if not gtid:
-                raise KingbusError("the log has too many later transactions to be searched")
+                raise KingbusError(
+                    "the relay's binlog has too many later transactions to be searched in full"
+                )
             later = later.subtract(_fill_gtid_gaps(gtid_set_of_transactions(found)))
             later, page = self._gtids_after_transaction(found[-1], later), 2 * page
 
@@ -253,7 +262,7 @@ class RelayLogClient:
         )
         return [
             hit for hit in found if _is_later_transaction(hit, first, later)
-        ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
+        ], "the log has too much DDL to be searched completely" if last["is_cut"] else unseen
 
     def find_earlier_ddl(
         self, first: FoundTransaction, executed: GtidSet, *, reads_archive: bool

@@ -100,7 +100,10 @@ def select(
         missing = gtids.subtract(gtid_set_of_transactions(found))
         why = next(filter(None, (last["warning"] for last in lasts)), "")
         raise KingbusError(
-            why or f"{next(iter_gtid_strings(missing))} is not in the log", hint=_FIND_HINT
+            why
+            or f"transaction {next(iter_gtid_strings(missing))} is not in the log that the relay "
+            "has stored",
+            hint=_FIND_HINT,
         )
     for last in lasts if given else ():
         _check_search_complete(last, selection)
@@ -128,7 +131,7 @@ def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> Non
         if code == SearchWarningCode.BEHIND and selection.is_received:
             continue
         raise KingbusError(
-            f"the selection is not certain: {warning['text']}",
+            f"the selection is not certain to include all matching transactions: {warning['text']}",
             hint=_HINTS_BY_WARNING_CODE.get(code, _FIND_HINT),
         )
 
@@ -149,16 +152,20 @@ def _check_fractional_time_limits(
         second = time_text(int(limit.timestamp()) * MICROSECONDS_PER_SECOND)
         if doubtful := next((each for each in found if each["time"] == second), None):
             raise KingbusError(
-                f"the selection is not certain: the log has only the second of {doubtful['gtid']},"
-                f" {second}, so it may lie on either side of {given[name]}",
-                hint="use whole seconds to include all of that second, or name the GTIDs alone",
+                "the selection is not certain: the binlog records only the second in which "
+                f"{doubtful['gtid']} was committed, {second}, so that transaction may lie on "
+                f"either side of the time limit {given[name]}",
+                hint="give the time limit in whole seconds to include all of that second, or "
+                "select the transactions by their GTIDs alone",
             )
 
 
 def _too_many_matches_error(most: int) -> KingbusError:
     return KingbusError(
-        f"more than {most:,} transactions match, which are too many at once",
-        hint="choose a shorter time; an undo can take the parts one by one, the newest first",
+        f"more than {most:,} transactions match the selection, which is too many to process at "
+        "once",
+        hint="choose a shorter time range; you can undo a long range in several parts, "
+        "starting with the newest",
     )
 
 
@@ -189,14 +196,15 @@ def _rank_binlog_files(
     text = format_transaction_set(transactions(",".join(samples.values())))
     if len(text) > _GTID_SET_CHARS_MAX:
         raise KingbusError(
-            f"these GTIDs lie in {len(samples):,} files, which are too many at once",
-            hint="choose by time, table or connection instead",
+            f"the given GTIDs are spread over {len(samples):,} binlog files, which is too many to "
+            "process at once",
+            hint="select the transactions by time, table or connection instead of by GTID",
         )
     lines: list[Mapping[str, Any]] = []
     search(api, channel, {"gtid": text}, lines.append)
     files = {line["found"]["file"]: at for at, line in enumerate(lines) if "found" in line}
     if files.keys() != samples.keys():
-        raise KingbusError("a file was purged during the search", hint="repeat the command")
+        raise KingbusError("a binlog file was purged during the search", hint="repeat the command")
     return files
 
 
@@ -246,7 +254,10 @@ class _SearchResults:
         is_unread = hit["rows"] is None and not hit["kind"]
         is_other = self._connection and hit["connection"] != self._connection
         if self._is_searched and (is_unread or is_other):
-            raise KingbusError(f"{hit['gtid']} cannot be read, so it is unknown whether it matches")
+            raise KingbusError(
+                f"transaction {hit['gtid']} cannot be read, so it is unknown whether it matches "
+                "the search conditions"
+            )
 
     def fill_summary(self, summary: Summary) -> None:
         times = [each["time"] for each in self.found if each["time"]]

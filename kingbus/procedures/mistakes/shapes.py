@@ -122,14 +122,18 @@ class Catalogue:
         """
         found = self._read_table_engine(table)
         if not found:
-            raise RefusedError(f"{table} does not exist at the target, or this user may not see it")
+            raise RefusedError(
+                f"the table {table} does not exist at the target server, or this MySQL user lacks "
+                "the privilege to see it"
+            )
         type_, engine, transactions = found[0]
         if type_ == "SEQUENCE":
             return None
         self.check_not_system_versioned(table)
         if transactions != "YES":
             raise RefusedError(
-                f"{table} ({engine or type_}) has no transactions, so an undo could stop halfway"
+                f"the storage engine of {table} ({engine or type_}) has no transactions, so an "
+                "undo could stop halfway"
             )
         return self.read_table_structure(table)
 
@@ -138,7 +142,7 @@ class Catalogue:
         if self._is_mariadb and "SYSTEM VERSIONED" in self._read_table_types(table).values():
             raise RefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
-                hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
+                hint="to see the table's former rows, query it with FOR SYSTEM_TIME ALL",
             )
 
     def is_readable(self, table: Table) -> bool:
@@ -213,12 +217,12 @@ class Catalogue:
         for table in listed:
             if not self.grants.allow("TRIGGER", table):
                 return (
-                    "whose triggers this user cannot see without "
-                    f"TRIGGER ON {quote_table_name(table)}"
+                    "whose triggers this MySQL user cannot see without TRIGGER ON "
+                    f"{quote_table_name(table)}"
                 )
             for trigger in self.triggers(table):
                 if trigger.may_write:
-                    return f"whose trigger {trigger.name} may change other tables"
+                    return f"a table whose trigger {trigger.name} may change other tables"
         return ""
 
     def why_calling_may_write(self, name: Table) -> str:
@@ -233,7 +237,11 @@ class Catalogue:
             (name.schema, name.name),
         )
         is_harmless = bodies and not any(may_write(body) for (body,) in bodies)
-        return "" if is_harmless else "which may be a stored function that changes rows"
+        return (
+            ""
+            if is_harmless
+            else "which may be a stored function that changes rows in other tables"
+        )
 
     def describe_rollback_risk(self, table: Table, kinds: Collection[str]) -> str:
         """Return why rolling back changes to `table` might not revert everything that its triggers
@@ -262,8 +270,8 @@ class Catalogue:
                 for other in sorted(used - seen, key=str):
                     if [row[2] for row in self._read_table_engine(other)] != ["YES"]:
                         return (
-                            f"trigger {trigger.name} on {at} uses {other}, "
-                            "which this user does not see as a table with transactions"
+                            f"trigger {trigger.name} on {at} uses {other}, which is not a table "
+                            "with transactions, or is not visible to this MySQL user"
                         )
                     if self._has_sequence_default(other):
                         return f"trigger {trigger.name} on {at} uses {other}, which has a sequence"
@@ -306,7 +314,10 @@ class Catalogue:
         # If the user can see the whole schema, an unlisted name is a temporary table or an alias.
         if listed or self.grants.allow("SELECT", Table(name.schema, "")):
             return ""
-        return f"which this user cannot see without SELECT, TRIGGER ON {quoted(name.schema)}.*"
+        return (
+            "a table or view that this MySQL user cannot see without SELECT, TRIGGER ON "
+            f"{quoted(name.schema)}.*"
+        )
 
     def _descendant_foreign_keys(self, table: Table) -> tuple[ForeignKey, ...]:
         tables = {table}

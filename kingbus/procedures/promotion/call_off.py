@@ -62,14 +62,16 @@ def call_off(
     """
     data = member.api.get_binlog_syncer_status(channel=channel).get("promotion")
     if data is None or data["state"] not in OPEN:
-        report("no promotion is under way")
+        report("no promotion is under way, so there is nothing to call off")
         return []
     record = parse_promotion_record(data)
     if record.state == PROMOTION_SWITCHED:
         to, user = quote_shell_word(record.candidate), quote_shell_word(account.user)
         raise PromotionError(
-            f"the relay has changed to {record.candidate}, so its promotion cannot be called off",
-            hint=f"finish it: kingbus source failover --to {to} --promote {user}",
+            f"the relay has changed to {record.candidate} as its source already, so the promotion "
+            "of that server cannot be called off",
+            hint=f"finish it instead, by running: kingbus source failover --to {to} --promote "
+            f"{user}",
         )
     with closing(account.at(record.candidate, login_seconds=LOGIN_SECONDS)) as candidate:
         relay = Relay(member, Request(to=record.candidate, channel=channel))
@@ -78,7 +80,9 @@ def call_off(
             and record.state == PROMOTION_BEGUN
             and _may_still_be_running(candidate, relay)
         ):
-            raise ConcurrentPromotionError(f"somebody may be promoting {record.candidate}")
+            raise ConcurrentPromotionError(
+                f"another command or guard may be promoting {record.candidate} right now"
+            )
         records = PromotionRecordStore(member, channel)
         record = records.advance(record, PROMOTION_CALLING_OFF)
         confirm = partial(records.check_is_latest_promotion, record)
@@ -95,7 +99,7 @@ def call_off(
             suspect=relay.suspect,
         )
         records.advance(record, PROMOTION_CALLED_OFF)
-    report(f"the promotion of {record.candidate} is called off")
+    report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
     return notes
 
 
@@ -136,7 +140,10 @@ def restore(
             continue
         is_former = before.address == relay.former
         if is_former and relay.is_rolled_back:
-            notes.append(f"{before.address} stays read-only: it has lost transactions")
+            notes.append(
+                f"the old source {before.address} stays read-only: it has lost transactions that "
+                "the relay has already received"
+            )
             continue
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
             obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
@@ -148,7 +155,10 @@ def restore(
         _resume_candidate_replication(candidate, record, relay, report)
     except ServerError as error:
         rejoin = account.command("rejoin", record.candidate)
-        notes.append(f"{error}; semi-sync may be on there, which would stop its applier: {rejoin}")
+        notes.append(
+            f"{error}; semi-sync may be on at that replica, which would stop its applier. To "
+            f"repair that, run: {rejoin}"
+        )
     return notes
 
 
@@ -162,7 +172,7 @@ def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
     """
     if not server.holds(_CALL_OFF_LOCK_NAME, seconds=_RESTORE_WAIT_SECONDS):
         raise ConcurrentPromotionError(
-            f"somebody else is calling the promotion off at {server.address}"
+            f"another command or guard is calling the promotion off at {server.address}"
         )
     confirm()
 
@@ -180,20 +190,36 @@ def _restore_writability(
         _lock_for_call_off(server, confirm)
         facts = look(server)
         if identity not in {"", facts.uuid}:
-            return [f"{before.address} leads to another server now, which is left as it is"]
+            return [
+                (
+                    f"{before.address} leads to another server now, with a different UUID, so that "
+                    "server's settings were not changed"
+                )
+            ]
         restoring = statements.unfence_statements(facts, before)
         if has_started_read_only(facts) and (reason := suspect(server, facts)):
-            return [f"{before.address} stays read-only, because it is suspect: {reason}"]
+            return [
+                (
+                    f"{before.address} stays read-only, because it "
+                    "is suspect and may have lost rows: "
+                    f"{reason}"
+                )
+            ]
         if would_write_without_semi_sync(relay, before, facts):
             why = f"{before.address} has restarted without semi-sync, so it stays read-only"
             by_hand = f"run there: {'; '.join(restoring)}; and then: {ENABLE_SEMI_SYNC_COMMAND}"
-            return [f"{why}. A guard makes it writable. Without a guard, {by_hand}"]
+            return [
+                (
+                    f"{why}. A guard makes it writable automatically. If `kingbus source guard` is "
+                    f"not running, {by_hand}"
+                )
+            ]
         if restoring:
             server.perform(restoring)
             is_open = "read_only" not in before.were_on
             report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
     except ServerLostError as error:
-        return [f"{error}; it may still be read-only, and `kingbus status` will say so"]
+        return [f"{error}; the old source may still be read-only, which `kingbus status` will show"]
     return []
 
 

@@ -54,10 +54,13 @@ def check(scene: PromotionSnapshot) -> None:
     # failover guard makes that server writable quickly, whereas the replica may need minutes to
     # catch up.
     if scene.by_guard and is_back and old.state is not None and not _stays_read_only(scene):
-        raise PromotionError(f"the relay reaches {relay.source} again")
+        raise PromotionError(
+            f"the relay reaches {relay.source} again, so the automatic failover is no longer needed"
+        )
     if _would_fence_hide_restart(scene):
         raise PromotionError(
-            f"{old.address} has restarted during the promotion, and is suspect",
+            f"the old source {old.address} has restarted during the promotion, and is suspect: it "
+            "may have lost rows in a crash",
             hint="repeat the command",
         )
     for replaced in (old, *scene.upstreams):
@@ -71,7 +74,7 @@ def check(scene: PromotionSnapshot) -> None:
         relay.is_changed or can_skip_fencing_old_source(scene)
     ):
         raise PromotionError(
-            f"the old source is alive, but cannot be made read-only from here: {old.why}",
+            f"the old source is alive, but cannot be made read-only from this host: {old.why}",
             hint=_UNREACHABLE_SOURCE_HINT,
         )
     if (
@@ -80,10 +83,10 @@ def check(scene: PromotionSnapshot) -> None:
         and not relay.is_changed
     ):
         raise PromotionError(
-            f"{relay.former} is lost, and may have confirmed commits that the relay lacks: "
-            + relay.known_loss,
-            hint="bring that server or its disk back, and the relay gets them; "
-            "--accept-loss goes on without them",
+            f"the old source {relay.former} is lost, and may have confirmed commits that the "
+            "relay lacks: " + relay.known_loss,
+            hint="bring the old source or its disk back, so that the relay can fetch the "
+            "missing commits; or add --accept-loss to promote without them",
         )
     _check_upstreams(scene)
 
@@ -181,9 +184,10 @@ def _check_upstreams(scene: PromotionSnapshot) -> None:
     for address, link in further:
         if link.receives == "Yes" and not channel_connects_to(link, frozenset(known)):
             raise PromotionError(
-                f"{address} replicates from {link.address}, which is alive and would go on taking "
-                "writes, but is not the relay's source",
-                hint="if it has other data, --accept-loss leaves it as it is. Otherwise pull from "
-                "it first, and repeat: kingbus source failover "
-                f"--to {quote_shell_word(link.address)}",
+                f"{address} replicates from {link.address}, which is alive but is not the relay's "
+                "source, and would go on accepting writes after the promotion",
+                hint=f"if {link.address} serves unrelated data, add --accept-loss to leave "
+                "that server as it is. Otherwise make it the relay's source first, and then "
+                "repeat the promotion: kingbus source failover --to "
+                f"{quote_shell_word(link.address)}",
             )

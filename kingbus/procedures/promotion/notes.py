@@ -56,7 +56,10 @@ def _old_source_notes(scene: PromotionSnapshot, old: OldSourceState, account: Ac
         )
         notes = [lost, rejoin]
         if not scene.relay.asks_for_semi_sync:
-            notes.append("without semi-sync, the last commits that it confirmed may be missing")
+            notes.append(
+                "the relay ran without semi-sync, so the last commits that the old source "
+                "confirmed may be missing"
+            )
         return notes
     notes = []
     had = scene.relay.executed.union(scene.new.executed)
@@ -66,7 +69,10 @@ def _old_source_notes(scene: PromotionSnapshot, old: OldSourceState, account: Ac
         )
     if state.binlog_filters:
         filters = named(state.binlog_filters)
-        notes.append(f"{old.address} has {filters}, so some of its data is on no other server")
+        notes.append(
+            f"the old source {old.address} has the binlog filters {filters}, so some of its data "
+            "is on no other server"
+        )
     if state.dialect.is_mariadb and "tx_read_only" not in state.guards:
         notes.append(f"read_only does not stop administrators at {old.address}")
     return notes if state.links else [*notes, rejoin]

@@ -68,11 +68,15 @@ class RelayFailover:
         except DeadlinePassedError as error:
             if self._is_unsure:
                 raise KingbusError(
-                    f"the time is over, and it is unknown whether the relay pulls from {to}",
-                    hint="run the command again",
+                    f"the time is over, and it is unknown whether the relay pulls from {to}, "
+                    "because the request to change the source got no answer",
+                    hint="run the command again, which is safe even if the source has "
+                    "already changed",
                 ) from error
             changed = "only --attach has run" if self._has_attached else "nothing has changed"
-            raise NotReadyError(f"{to} was not ready in time; {changed}: {error}") from error
+            raise NotReadyError(
+                f"the new source {to} was not ready in time; {changed}: {error}"
+            ) from error
         assert self._reply is not None, "the last turn has changed the source"
         return self._reply
 
@@ -138,7 +142,8 @@ def wait_until_relay_replicates(member: Member, channel: str, address: str) -> N
     except DeadlinePassedError as error:
         raise KingbusError(
             f"the relay does not pull from {address} yet, so the hook has not run: {error}",
-            hint=f"repeat the command with --to {quote_shell_word(address)} --wait 120s",
+            hint="to wait longer and then run the hook, repeat the command with --to "
+            f"{quote_shell_word(address)} --wait 120s",
         ) from error
 
 

@@ -200,7 +200,9 @@ class Promotion:
         except DeadlinePassedError as error:
             kind = PromotionError if self._may_be_changed else NotReadyError
             hint = "repeat the same command to continue from here" if self._may_be_changed else ""
-            raise kind(f"the time is over: {error}", hint=hint) from error
+            raise kind(
+                f"the time is over, and the promotion was still waiting: {error}", hint=hint
+            ) from error
 
     def _turn(self) -> str | None:
         """Take one step of the promotion. Return None when finished, "" to continue at once, or a
@@ -211,7 +213,10 @@ class Promotion:
             self._options.by_guard
             and began - (self._relay_lost_at or began) > RELAY_OUTAGE_WAIT_SECONDS
         ):
-            raise _RelayOutageError(f"the promotion of {self._to} waits until the relay is back")
+            raise _RelayOutageError(
+                f"the kingbus cluster is unreachable, so the promotion of {self._to} waits until "
+                "the relay is back"
+            )
         try:
             if not self._new.holds(LOCK):
                 taken = f"another command or a guard is promoting {self._to}"
@@ -470,7 +475,9 @@ class Promotion:
         if self._former and not relay.is_changed and relay.former != self._former:
             self._former = ""
             raise PromotionError(
-                f"the relay has changed to {relay.former} meanwhile", hint="kingbus source status"
+                f"the relay has changed to {relay.former} as its source while this promotion was "
+                "running",
+                hint="kingbus source status",
             )
         self._former = self._former or relay.former
         for address in filter(None, (self._former, *self._upstreams)):
@@ -493,7 +500,7 @@ class Promotion:
         old = self._olds[address].observe(candidate=new.uuid)
         before = () if self._scene is None else (self._scene.old, *self._scene.upstreams)
         if old.why and (address, old.reach) not in {(e.address, e.reach) for e in before}:
-            self._report(f"the old source cannot be asked: {old.why}")
+            self._report(f"the old source cannot be asked for its state: {old.why}")
         return old
 
     def _record_source_change(self) -> None:
@@ -532,7 +539,10 @@ class Promotion:
                 install_semi_sync(self._new, new)
                 self._report(f"installed the semi-sync plugin at {to}")
             case StepKind.APPLY:
-                self._run(statements.applying(new, step.links[0]), f"{to} applies its relay log")
+                self._run(
+                    statements.applying(new, step.links[0]),
+                    f"{to} applies its relay log, to catch up before the promotion",
+                )
             case StepKind.START:
                 self._run(
                     statements.start_statements(new, step.links[0]), f"started replication at {to}"
@@ -643,19 +653,21 @@ class Promotion:
         if not nodes:
             raise PromotionError(
                 f"{self._to} lacks transactions of the relay, and no member listens for replicas",
-                hint="kingbus server start on one of them",
+                hint="run kingbus server start on one of the cluster's members",
             )
         name = statements.temporary_channel_name(new)
         by_hand = f"attach it with `{instance_add_command(self._to)}`, and repeat the command"
         if any(link.name == name and link not in links for link in new.links):
             raise PromotionError(
-                f"{self._to} lacks transactions of the relay, and its only channel leads elsewhere",
+                f"{self._to} lacks transactions of the relay and cannot fetch them, because its "
+                "only channel leads elsewhere, to another source",
                 hint=by_hand,
             )
         if not (nodes := [node for node in nodes if statements.can_attach(new, node)]):
             why = "".join(f": {link.receive_error}" for link in links if link.receive_error)
             raise PromotionError(
-                f"{self._to} lacks transactions, and its channel to the relay gets none{why}",
+                f"{self._to} lacks transactions, and its replication channel to the relay "
+                f"receives none of them{why}",
                 hint=by_hand,
             )
         user, password = self._relay.create_user(
@@ -755,7 +767,13 @@ class Promotion:
 
     def _notes_on_unmoved_events(self, new: Facts) -> list[str]:
         if not new.grants.allow("EVENT"):
-            return ["scheduled events, if there are any, were not moved: the user lacks EVENT"]
+            return [
+                (
+                    "scheduled events, if there are any, were not "
+                    "moved to the new source: the MySQL "
+                    "user lacks EVENT, the privilege to see them"
+                )
+            ]
         if not (found := events.replicated(self._new)):
             return []
         unknown = f"only the old source knows which scheduled events ran: {events.named(found)}"
@@ -829,10 +847,16 @@ class Promotion:
         except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:
-            return [f"{error}; the old source may still be read-only: {call_off}"]
-        found.append(f"the promotion is called off; the relay's source is {scene.relay.source}")
+            return [
+                f"{error}; the old source may still be read-only. To restore it, run {call_off}"
+            ]
+        found.append(
+            f"the promotion is called off; the relay's source is {scene.relay.source}, as before"
+        )
         if record.id and not is_recorded:
-            found.append(f"if `kingbus status` says that it has not ended: {call_off}")
+            found.append(
+                f"if `kingbus status` still shows the promotion as unfinished, run {call_off}"
+            )
         return found + self._candidate_cleanup_notes(scene.new)
 
     def _was_called_off(self, record: PromotionRecord) -> bool:
@@ -855,7 +879,13 @@ class Promotion:
             undo = "; ".join(dict.fromkeys(self._undo))
             found.append(f"to undo the changes at {self._to}, run there: {undo}")
         if self._created and new.has_one_channel:
-            found.append(f"then give {self._to} its source again: its only channel was replaced")
+            found.append(
+                f"then point {self._to} at its previous source again, because its only channel "
+                "was replaced by a channel to the relay"
+            )
         if self._created:
-            found.append(f"unless you repeat the command: kingbus user drop {self._created}")
+            found.append(
+                "unless you repeat the promotion, remove its temporary replication user: kingbus "
+                f"user drop {self._created}"
+            )
         return found

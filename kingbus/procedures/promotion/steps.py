@@ -62,7 +62,10 @@ def next_step(scene: PromotionSnapshot) -> Step:
     # from that server. Replication proves that the server is reachable, and may be using the only
     # connection that the relay's MySQL account is allowed.
     if scene.verdict.verdict == "unreachable" and not _is_relay_reading_candidate(scene):
-        return Step(StepKind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
+        return Step(
+            StepKind.WAIT,
+            f"the relay cannot query the replica that is being promoted: {scene.verdict.reason}",
+        )
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
         if old.reach is Reachability.FULL and not (scene.accepts_loss or scene.relay.is_changed):
             return Step(StepKind.WAIT, old.why)
@@ -86,9 +89,10 @@ def _next_step_before_switch(scene: PromotionSnapshot) -> Step:
     is_fed = any(link.receives == "Yes" for link in direct)
     if relay.status in {"stopped", "error"} and not is_fed and _gtids_only_at_old_source(scene):
         raise PromotionError(
-            f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
-            + (relay.error or "the receiver is stopped"),
-            hint="add --accept-loss to go on without them, or: kingbus source start",
+            f"the relay lacks transactions of the old source {scene.old.address}, and does not "
+            "pull from it: " + (relay.error or "the receiver is stopped"),
+            hint="add --accept-loss to go on without those transactions, or let the relay "
+            "fetch them first: kingbus source start",
         )
     step = (
         _apply_relay_log_step(scene)
@@ -193,7 +197,8 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         if link is None or (link.receives == "No" and (StepKind.START, link.name) in scene.done):
             raise PromotionError(
                 f"{why}; {(link and link.receive_error) or 'it does not receive them'}",
-                hint="let it replicate them and repeat; --accept-loss goes on without them",
+                hint="let the replica fetch the missing transactions, and repeat the "
+                "command; --accept-loss goes on without them",
             )
         if not link.applies or link.receives == "No":
             return _start_channel_once(scene, StepKind.START, link)
@@ -206,7 +211,7 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         if stopping is not None and link.receives == "Yes" and is_close:
             return stopping
         why += f"; {link.receive_error}" if link.receive_error else ""
-        return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without them)")
+        return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
     return None
 
 
@@ -275,7 +280,7 @@ def _wait_for_old_source_step(scene: PromotionSnapshot) -> Step | None:
     why = f"{scene.old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
     if scene.relay.status != "running":
         why += f"; the receiver: {scene.relay.error or scene.relay.status}"
-    return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without them)")
+    return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
 
 
 def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
@@ -293,8 +298,9 @@ def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
     raise PromotionError(
         f"{scene.old.address} has transactions that {scene.new.address} and the relay lack: "
         + abbreviate_gtid_set(_gtids_only_at_old_source(scene)),
-        hint="add --accept-loss to go on without them, or get them first: "
-        f"kingbus source failover --to {quote_shell_word(scene.old.address)}",
+        hint="add --accept-loss to go on without those transactions, or first let the relay "
+        "fetch them from the old source: kingbus source failover --to "
+        f"{quote_shell_word(scene.old.address)}",
     )
 
 
@@ -331,9 +337,10 @@ def _start_channel_once(scene: PromotionSnapshot, kind: StepKind, link: ReplicaS
     if (kind, link.name) not in scene.done:
         return Step(kind, links=(link,))
     raise PromotionError(
-        f"{scene.new.address} does not apply what it has received: "
-        + (str(link.apply_error) or "its applier was stopped"),
-        hint="fix the cause there and repeat the command, or promote another server",
+        f"the replica {scene.new.address} does not apply the transactions in its relay log: "
+        + (str(link.apply_error) or "its applier (the replication SQL thread) was stopped"),
+        hint="fix the replication error on that replica and repeat the command, or promote "
+        "another server",
     )
 
 
@@ -364,9 +371,10 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
         return _start_channel_once(scene, StepKind.START, link)
     if link.receives == "No" and is_temporary(link):
         raise PromotionError(
-            f"{scene.new.address} cannot get what it lacks from the relay: {link.receive_error}",
-            hint="promote another server, or rebuild it from a replica: "
-            + instance_seed_command(scene.new.address),
+            f"the replica {scene.new.address} cannot fetch its missing transactions from the "
+            f"relay: {link.receive_error}",
+            hint="promote another server. To use this server again, rebuild it from a "
+            "replica: " + instance_seed_command(scene.new.address),
         )
     if link.receives == "No" or scene.is_starved:
         return _attach_step(scene)
@@ -378,8 +386,10 @@ def _attach_step(scene: PromotionSnapshot) -> Step:
     has_all = not subtract_known_gtids(new, scene.relay.executed, new.executed)
     if new.dialect.is_mariadb and has_all and scene.is_starved:
         raise PromotionError(
-            f"{new.address} has applied all that the relay has, but its binary log lacks the end",
-            hint=scene.verdict.hint or "let it replicate a new transaction, or promote another",
+            f"{new.address} has applied all transactions that the relay has, but its binary log "
+            "lacks the end of them, so the relay cannot continue from that server",
+            hint=scene.verdict.hint
+            or "let the server replicate one more transaction, or promote another server",
         )
     return Step(StepKind.ATTACH, links=list_relay_or_source_channels(scene))
 

@@ -69,4 +69,4 @@ def _list_promotion_warnings(
         return
     for flaw, reason, _ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
         if flaw not in _TRANSIENT_PROMOTION_OBSTACLES:
-            yield f"a promotion would be refused: {reason}. For the remedy: {doctor}"
+            yield f"a promotion would be refused: {reason}. To see how to fix that, run: {doctor}"

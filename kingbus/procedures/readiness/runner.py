@@ -116,7 +116,7 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
             shortfalls = [
                 Shortfall(
                     step=Step.RELAY if is_source else Step.FAILOVER,
-                    text=f"it could not be checked as {account.user}: {error}",
+                    text=f"the server could not be checked as {account.user}: {error}",
                     action=error.hint,
                 )
             ]
@@ -156,7 +156,11 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
     if outage:
         of_site.insert(0, Shortfall(step=Step.RELAY, text=outage))
     if not sources:
-        of_site.append(Shortfall(step=Step.RELAY, text="no server is recorded as the source yet"))
+        of_site.append(
+            Shortfall(
+                step=Step.RELAY, text="no server is recorded as the source of this channel yet"
+            )
+        )
     steps = judge_readiness_by_step(
         of_site, of_source, candidates, site_rules.describe_feature_usage(status, account.user)
     )

@@ -225,7 +225,9 @@ def _check_source_is_writable(facts: Facts) -> Iterator[Shortfall]:
             (Step.SEMI_SYNC, "confirms no commits"),
             (Step.UNDO, "cannot apply an undo"),
         ):
-            yield Shortfall(step=step, text=f"the source is read-only, and {what}", action=action)
+            yield Shortfall(
+                step=step, text=f"the source is read-only, and so it {what}", action=action
+            )
 
 
 def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
@@ -239,10 +241,15 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
     yield Shortfall(
         step=Step.FAILOVER,
         text="every server should start read-only, "
-        + ("and this one does not show whether it does" if is_unknown else "but my.cnf lacks that"),
+        + (
+            "and this server does not show whether its configuration sets read_only"
+            if is_unknown
+            else "but my.cnf lacks that"
+        ),
         is_advice=True,
-        action="after a restart of the source, a guard makes it writable. Without a guard, run "
-        "there: SET GLOBAL read_only = OFF"
+        action="with that setting, a restart of the source leaves it read-only until "
+        "`kingbus source guard` makes it writable. Without a guard, run on the source: SET "
+        "GLOBAL read_only = OFF"
         if facts.is_writable
         else "",
         options={"read_only": "ON"},
@@ -273,7 +280,7 @@ def _check_acknowledgements(
             text=f"the privileges of the relay's user {status['mysql_user']} were not checked, "
             f"because {facts.grants.account} may not read the schema mysql",
             is_advice=True,
-            action="grant the privileges, and repeat this command",
+            action="grant the privileges to read the schema mysql, and repeat this command",
             needs=_READ_ACCOUNTS_PRIVILEGES,
         )
     for grants in found.relay_accounts:
@@ -296,7 +303,8 @@ def _check_thread_pool(found: ServerInspection, *, is_source: bool) -> Iterator[
         yield Shortfall(
             step=Step.SEMI_SYNC if is_source else Step.FAILOVER,
             text=reserved_connection.thread_pool_lockout_problem(found.facts.address).text,
-            action="let the nodes reach both ports directly",
+            action="let the kingbus nodes reach both the server's normal port and its "
+            "extra_port directly",
             options=reserved_connection.THREAD_POOL_BYPASS_OPTIONS,
         )
 
@@ -337,7 +345,8 @@ def _check_address_approved(row: InstanceData) -> Iterator[Shortfall]:
     if not row.get("is_approved", True):
         yield Shortfall(
             step=Step.FAILOVER,
-            text="guards do not log in there, because no administrator has approved the address",
+            text="guards do not log in at this server, because no administrator has approved "
+            "its address for automatic failover",
             action=format_approve_command(row["address"]),
         )
 

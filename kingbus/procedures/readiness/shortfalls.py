@@ -82,11 +82,11 @@ def judge_readiness_by_step(
     for step in Step:
         reasons = [each.text for each in obstacles(of_site, step)]
         if obstacles(of_source, step):
-            reasons.append("the source does not meet a requirement of this step")
+            reasons.append("the source server does not meet a requirement of this feature")
         if step is Step.FAILOVER and of_candidates and all(map(obstacles, of_candidates.values())):
             reasons.append("no candidate is ready for a promotion")
         if step in _PREREQUISITE_STEPS and not found[_PREREQUISITE_STEPS[step]].is_ready:
-            reasons.append(f"it builds on the step {_PREREQUISITE_STEPS[step]}")
+            reasons.append(f"it builds on the step {_PREREQUISITE_STEPS[step]}, which is not ready")
         detail = "; ".join(reasons) or usage.get(step, "")
         found[step] = StepVerdict(step=step, is_ready=not reasons, detail=detail)
     return list(found.values())

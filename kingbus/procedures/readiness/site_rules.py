@@ -31,17 +31,20 @@ def list_unmet_relay_requirements(
             yield Shortfall(step=Step.SEMI_SYNC, text=problem["text"], action=action)
     if is_by_position:
         for step in (Step.FAILOVER, Step.UNDO):
-            yield Shortfall(step=step, text="the relay pulls without GTIDs")
+            yield Shortfall(
+                step=step, text="the relay pulls without GTIDs, by binlog file and position"
+            )
     elif not status.get("keeps_instances"):
         yield Shortfall(
             step=Step.FAILOVER,
-            text="the relay has not pulled from a source yet, or a member is too old",
+            text="the relay has not pulled from a source yet, or a member runs too old a "
+            "version of kingbus",
             action="kingbus cluster upgrade-check",
         )
     elif not has_candidates:
         yield Shortfall(
             step=Step.FAILOVER,
-            text="no replica is recorded as a candidate",
+            text="no replica is recorded as a candidate for promotion",
             action="kingbus instance add HOST:PORT --as USER",
         )
     failover = status.get("failover")

@@ -216,8 +216,9 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
         raise BackupError(
             "mysqldump looked up GTID_PURGED after it had read the tables, so that it may name "
             "transactions that the dump lacks",
-            hint="let mysqldump write the source's position, too (master-data=2); if nothing was "
-            "written during this dump, name that set: --backup-gtids SET",
+            hint="take the dump with --master-data=2, so that mysqldump also writes the "
+            "source's position; if nothing was written during this dump, pass its "
+            "GTID_PURGED value: --backup-gtids SET",
         )
     doubt = ""
     if by is not None and position is None:
@@ -337,7 +338,10 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     tables = counter.tables if counter is not None and counter.tables else None
     doubts = [found.doubt]
     if is_dump(head) and not has_end_mark(head):
-        doubts.append("the dump is compact and has no end mark, so it may have been cut off")
+        doubts.append(
+            "the dump is compact and has no end mark such as `-- Dump completed`, so it may have "
+            "been cut off unnoticed"
+        )
     if counter is not None and counter.keyless and found.may_be_ahead:
         # A dump without a consistent snapshot may already contain changes that the recovery applies
         # again. Warn only about tables without a primary key, where that silently duplicates rows.
@@ -360,7 +364,9 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
 
 def _check_not_truncated(file: Path, head: str, tail: str) -> None:
     if is_dump(head) and (why := truncation_reason(head, tail)):
-        raise BackupError(f"the dump {file} was cut off: {why}", hint="use another backup")
+        raise BackupError(
+            f"the dump {file} was cut off before its end: {why}", hint="use another backup"
+        )
 
 
 def _check_shell_dump_finished(file: Path) -> None:

@@ -55,7 +55,7 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
     if status.group:
         raise TargetError(
             f"the server is a member of {status.group}",
-            hint="restore the backup to a standalone server",
+            hint="restore the backup to a standalone server that belongs to no replication group",
         )
     if status.readers:
         readers = ", ".join(status.readers[:3])
@@ -70,7 +70,8 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
         raise TargetError(
             f"the server {'is a live' if is_live else 'is still set up as a'} replica of "
             f"{replication.address}",
-            hint=f"if this setting only comes from the backup: {dialect.stop}; {dialect.detach}",
+            hint="if the replication setup was merely restored with the backup, run on the "
+            f"server: {dialect.stop}; {dialect.detach}",
         )
     if not status.has_gtids:
         raise TargetError(
@@ -86,9 +87,9 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
         )
     if status.passes_over:
         raise TargetError(
-            "the server goes on after errors, and counts what it did not apply as executed: "
-            f"{', '.join(status.passes_over)}",
-            hint="restart it without that setting",
+            "the server is configured to continue replicating after errors, which would silently "
+            f"skip transactions: {', '.join(status.passes_over)}",
+            hint="restart the server without the setting that skips replication errors",
         )
     if status.super_read_only:
         raise TargetError(
@@ -110,14 +111,15 @@ def check_gtids_cover_data(status: TargetStatus) -> None:
         return
     if not status.executed:
         raise TargetError(
-            f"the server has {status.tables} tables, but no GTID set for their content",
+            f"the server has {status.tables} tables, but no GTID set for their content, so the "
+            "recovery cannot tell where to start",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
     if _gtid_set_needs_binlogs(status):
         variable = "gtid_slave_pos" if status.flavor == MARIADB else "gtid_executed"
         raise TargetError(
-            f"the server may contain more than its {variable}, if it was restored without its "
-            "binary logs",
+            f"the server may contain more than its {variable} lists, if it was restored without "
+            "its binary logs",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
 
@@ -177,7 +179,8 @@ def check_server_against_sources(
     if own and not names_backup:
         raise TargetError(
             f"the server has its own transactions, which the source never had: {own}",
-            hint="if they only come from loading the backup, give it: --backup PATH",
+            hint="if these transactions only come from loading the backup, name that backup: "
+            "--backup PATH",
         )
 
 
@@ -194,8 +197,10 @@ def check_earlier_skipped_gtids(
     if earlier is None:
         if not requested:
             raise TargetError(
-                "an earlier run left out transactions, and the relay no longer knows which",
-                hint=f"repeat the command with the same --without, {undo}",
+                "an earlier run left out transactions, and the relay no longer knows which "
+                "transactions that recovery skipped",
+                hint="repeat the command with the same --without options as in the earlier "
+                f"run, {undo}",
             )
         return
     passed = earlier.subtract(find_missing_gtids(status.executed, earlier)).subtract(requested)
@@ -204,7 +209,8 @@ def check_earlier_skipped_gtids(
         if not has_too_many_to_list(passed):
             options = " ".join(f"--without {gtid}" for gtid in iter_gtid_strings(passed))
         raise TargetError(
-            f"an earlier run left out {names_of(passed)}, but this one does not",
+            f"an earlier run left out {names_of(passed)}, but this one does not; the server "
+            "counts those skipped transactions as executed, and cannot apply them any more",
             hint=f"add {options}, {undo}",
         )
 
@@ -218,9 +224,10 @@ def is_left_out(applied: Mapping[str, bool | None]) -> bool:
     """
     if there := [gtid for gtid, was_applied in applied.items() if was_applied]:
         raise TargetError(
-            f"the server has applied {', '.join(there)} already, so it is too late to leave them "
-            "out",
-            hint="restore the backup again, and repeat the command with --without",
+            f"the server has applied {', '.join(there)} already, so it is too late to leave those "
+            "transactions out of the recovery",
+            hint="restore the backup again, and repeat the command with --without for the "
+            "unwanted transactions",
         )
     return None not in applied.values()
 
@@ -233,8 +240,9 @@ def check_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> 
     """
     if find_missing_gtids(start, end):
         raise TargetError(
-            f"the server already contains {names_of(had)}, so it is too late to leave them out",
-            hint="restore an older backup",
+            f"the restored server already contains {names_of(had)}, so it is too late to leave "
+            "those transactions out of the recovery",
+            hint="restore an older backup, taken before the unwanted transactions",
         )
 
 
@@ -254,8 +262,9 @@ def check_no_local_writes(status: TargetStatus) -> None:
         raise TargetError(
             "the server has written transactions of its own "
             f"since the last run: {format_gtid_set(own)}",
-            hint="if these transactions only fix the error that stopped the run, on the server: "
-            f"{'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the command",
+            hint="if these transactions only fix the error that stopped the recovery, run on "
+            f"the server: {'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the "
+            "command",
         )
 
 
@@ -266,8 +275,9 @@ def check_not_past_end(status: TargetStatus, end: GtidSet) -> None:
     if further := find_missing_gtids(end, status.executed.subtract(locally_written_gtids(status))):
         raise TargetError(
             "an earlier run brought the server past that end: it already has "
-            f"{escape_and_truncate(str(further), _GTID_TEXT_CHARS_MAX)}",
-            hint="choose a later end, or restore the backup again",
+            f"{escape_and_truncate(str(further), _GTID_TEXT_CHARS_MAX)}, which lies beyond the "
+            "requested recovery target",
+            hint="choose a later end for the recovery, or restore the backup again",
         )
 
 
@@ -280,7 +290,7 @@ def uncertain_end_error(plan: RecoveryPlanData | NewRecoveryData) -> TargetError
     until = plan["received_until"]
     return TargetError(
         f"the relay certainly has everything only up to {until}; the source may have committed "
-        "more before the end",
+        "more before the end time that you chose for the recovery",
         hint=f"use --until {until}, or wait until 'Received until' in `kingbus source status` "
         "has passed the end; if the source is gone for good, `kingbus recover run --last-received` "
         "ends at the last transaction received",
@@ -323,8 +333,9 @@ def check_matches_backup(
         return
     if claimed is not None and (outside := find_missing_gtids(claimed, backup)):
         raise TargetError(
-            "the position in the dump is not one of this log: transactions before it are not in "
-            f"the dump's GTID_PURGED, as {escape_and_truncate(str(outside), _GTID_TEXT_CHARS_MAX)}",
+            "the binlog position in the dump is not one of this log: the relay has transactions "
+            "before that position that are not in the dump's GTID_PURGED, such as "
+            f"{escape_and_truncate(str(outside), _GTID_TEXT_CHARS_MAX)}",
             hint="name the GTID set that the backup contains: --backup-gtids SET",
         )
     has = status.executed.subtract(locally_written_gtids(status))
@@ -336,10 +347,11 @@ def check_matches_backup(
         raise _empty_backup_error(status)
     statements = "; ".join(reset_gtid_statements(status, backup))
     raise TargetError(
-        "the server counts transactions as executed that are not in its backup: "
+        "the restored server's GTID set lists transactions that are not in its backup: "
         f"{escape_and_truncate(str(more), _GTID_TEXT_CHARS_MAX)}",
-        hint="if an earlier run applied them, name what it has now: --backup-gtids SET. If only "
-        f"the backup was restored, on the server: {statements}; and repeat the command",
+        hint="if an earlier recovery applied those transactions, pass the server's current "
+        "GTID set: --backup-gtids SET. If only the backup was restored, run on the server: "
+        f"{statements}; and repeat the command",
     )
 
 
@@ -371,7 +383,8 @@ def _empty_backup_error(status: TargetStatus) -> TargetError:
     empty. A likely cause is an unset shell variable in `--backup-gtids "$SET"`.
     """
     return TargetError(
-        f"the server has {status.tables} tables, but the given backup contains nothing",
+        f"the server has {status.tables} tables, but the given backup contains nothing: its GTID "
+        "set is empty",
         hint="give the GTID set that the backup contains",
     )
 

@@ -123,13 +123,14 @@ def cautions(
         steps = _rename_pairs(renamed, restored.tables_and_sequences())
         yield (
             f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
-            "The commands use the earlier names. For today's, put those into the commands, and "
-            f"first run here: {_rename_sql(steps, restored.schemas())}"
+            "The commands use the earlier names. To use the current names, put them into the "
+            "copy commands, and first run on the restored server: "
+            f"{_rename_sql(steps, restored.schemas())}"
         )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (
-            f"This server lacks the changes of {some(stale)}. Make them here first, or the source "
-            "loses them."
+            f"This server lacks the changes of {some(stale)}. Make those changes on this restored "
+            "server before you copy the tables back, or the source loses them."
         )
     if rounded := sorted(map(str, restored.list_tables_with_floats().intersection(tables))):
         yield (
@@ -138,7 +139,10 @@ def cautions(
         )
     versioned = sorted(map(str, restored.list_versioned_tables().intersection(tables)))
     if versioned and restored.dialect.version < _DUMP_HISTORY_SINCE_VERSION:
-        yield f"A dump of this version lacks the history of {some(versioned)}."
+        yield (
+            f"A dump made with this MariaDB version lacks the history of {some(versioned)}, which "
+            "is system-versioned."
+        )
     tied = {
         other
         for key in restored.foreign_keys()
@@ -148,7 +152,8 @@ def cautions(
     if others := sorted(exact_table_pattern(table.schema, table.name) for table in tied):
         wider = TablePatterns.of(only).patterns_extended_by(others) if only else others
         yield (
-            f"Foreign keys tie them to {some(others)}, which is not copied. Rows that a "
-            "cascade deleted there stay lost, and rows may be left without their parents. To copy "
-            f"that too, repeat the command with {format_only_option(wider)}."
+            "The recovered tables are not self-contained. Foreign keys tie them to "
+            f"{some(others)}, which is not copied. Rows that a cascade deleted there stay lost, "
+            "and rows may be left without their parents. To copy the related tables too, repeat "
+            f"the command with {format_only_option(wider)}."
         )

@@ -66,7 +66,7 @@ def truncation_reason(head: str, tail: str) -> str:
         return (
             ""
             if _DUMP_COMPLETED_COMMENT in tail[last:]
-            else "it does not end with `-- Dump completed`"
+            else "the file does not end with `-- Dump completed`"
         )
     if (
         _SAVE_CHARSET_STATEMENT in head[:_DUMP_HEADER_CHARS_MAX]
@@ -74,7 +74,10 @@ def truncation_reason(head: str, tail: str) -> str:
         # This is a dump made with --skip-comments, so its final SET statement is the only end
         # marker.
     ):
-        return "it does not set back the settings that it changes at its beginning"
+        return (
+            "the file lacks the final statements that restore the session settings changed at "
+            "its beginning"
+        )
     line = tail.rstrip().rpartition("\n")[2]
     return "" if line.endswith(";") or line.startswith("--") else "it ends inside a statement"
 

@@ -49,8 +49,8 @@ def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidS
     """
     if dumped != found:
         raise _backup_mismatch_error(
-            f"{escape_and_truncate(str(table))} has {found:,} "
-            f"rows there, and {dumped:,} in the dump",
+            f"on the restored server, the table {escape_and_truncate(str(table))} differs: it has "
+            f"{found:,} rows there, and {dumped:,} in the dump",
             backup,
         )
 
@@ -58,21 +58,26 @@ def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidS
 def check_stored_program_count(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
     """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
     if found < dumped:
-        raise _backup_mismatch_error(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
+        raise _backup_mismatch_error(
+            f"the restored server has {found:,} of the dump's {dumped:,} {kind}", backup
+        )
 
 
 def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
     """Raise TargetError unless the server has all schemas of a physical backup."""
     there = {schema.lower() for schema in found}
     if missing := [schema for schema in kept if schema.lower() not in there]:
-        raise _backup_mismatch_error(f"it lacks the schemas {some(missing)}", backup)
+        raise _backup_mismatch_error(
+            f"it lacks the schemas {some(missing)}, which the backup contains", backup
+        )
 
 
 def _backup_mismatch_error(why: str, backup: GtidSet) -> TargetError:
     return TargetError(
         f"the server does not hold this backup: {why}",
-        hint="check the address, or restore the backup again. If it differs on purpose, name only "
-        f"the set: --backup-gtids '{format_gtid_set(backup)}'",
+        hint="check the server's address, or restore the backup again. If the server differs "
+        "from the backup on purpose, pass only the backup's GTID set: --backup-gtids "
+        f"'{format_gtid_set(backup)}'",
     )
 
 
@@ -120,15 +125,15 @@ def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> 
     named = format_gtid_set(logged)
     if discarded is None or format_gtid_set(discarded) != named:
         raise TargetError(
-            "the server's binary log and GTID set would be reset, but nothing shows that it holds "
-            f"just this backup. It has {status.tables:,} tables and the transactions "
-            f"{escape_and_truncate(named, GTID_SET_CHARS_MAX)}",
+            "the server's binary log and GTID set would be reset, but nothing shows that it "
+            f"holds just this backup and no other data. The server has {status.tables:,} tables "
+            f"and the transactions {escape_and_truncate(named, GTID_SET_CHARS_MAX)}",
             hint="check the address. If these transactions only come from restoring the backup: "
             f"--discard-gtids '{named}'",
         )
     return (
-        f"nothing shows that the server held just the backup: it had the transactions "
-        f"{escape_and_truncate(named, GTID_SET_CHARS_MAX)}"
+        "nothing shows that the server held just the backup: before its binary log was reset, it "
+        f"had the transactions {escape_and_truncate(named, GTID_SET_CHARS_MAX)}"
     )
 
 

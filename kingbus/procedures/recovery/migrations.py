@@ -151,9 +151,9 @@ def read_migrations(
             (
                 step.label,
                 (
-                    f"column {escape_and_truncate(name)} of "
-                    f"{escape_and_truncate(str(table))} was made NOT NULL by "
-                    f"{step.label}, but has a NULL without the mistake"
+                    f"column {escape_and_truncate(name)} of {escape_and_truncate(str(table))} was "
+                    f"made NOT NULL by {step.label}, but has a NULL if the unwanted transactions "
+                    "are left out"
                 ),
             )
             for (table, name), step in sorted(nulls.found.items(), key=lambda it: it[1].point)
@@ -163,8 +163,8 @@ def read_migrations(
             (
                 ddl.gtid,
                 (
-                    f"{escape_and_truncate(doubt)} by {ddl.gtid}, "
-                    "so the rows of the mistake may not fit"
+                    f"{escape_and_truncate(doubt)} by {ddl.gtid}, so the rows that the recovery "
+                    "brings back may not fit the new definition"
                 ),
             )
             for point, ddl in enumerate(known.ddl[start:], start)

@@ -113,7 +113,10 @@ class MistakeCheck:
             known=migrations.earlier,
         )
         if timeline.unseen:
-            yield f"the tables of the mistake could not be followed: {timeline.unseen}"
+            yield (
+                "the tables that the skipped transactions changed could not be followed through "
+                f"later DDL: {timeline.unseen}"
+            )
         tables = _TableResolver(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
         with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
@@ -131,21 +134,21 @@ class MistakeCheck:
                 self.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
         for table in filter(self._wanted, touched.unread):
             yield (
-                f"the rows of {escape_and_truncate(str(table))} that "
-                "the mistake touched could not be compared: "
-                f"{touched.unread[table]}"
+                f"the rows of {escape_and_truncate(str(table))} that the mistake touched could "
+                f"not be compared with the recovered server: {touched.unread[table]}"
             )
         if children := sorted({str(key.child) for key in touched.repointed}):
             yield (
-                f"what is left out changed keys to which {some(children)} refers. Rows that were "
-                "written there afterwards may now belong to another parent"
+                "the recovery skipped transactions, and what is left out changed keys to which "
+                f"{some(children)} refers by a foreign key. Child rows that were written "
+                "afterwards may now belong to another parent"
             )
         for child in {key.child for key in touched.orphaned if key.on_delete} & present:
             if _table_was_replaced(timeline, child):
                 yield (
-                    f"{escape_and_truncate(str(child))} was replaced "
-                    "by a copy after the mistake, so it lacks "
-                    "any rows that the mistake deleted there by a cascade"
+                    f"{escape_and_truncate(str(child))} was replaced by a copy after the skipped "
+                    "transactions, as in an online schema change, so it lacks any rows that "
+                    "those transactions deleted there by a cascade"
                 )
         for parent, child in self._find_cascading_parents(touched, present).items():
             former = timeline.former(parent, timeline.start) or parent
@@ -154,10 +157,10 @@ class MistakeCheck:
                 history.after(found[0], applied, page=1, table=names, kind=DELETE), None
             ):
                 yield (
-                    f"{hit['gtid']} deleted from {escape_and_truncate(str(parent))}, "
-                    "and may have taken along "
-                    f"rows of {escape_and_truncate(str(child))} that "
-                    "the mistake removed without logging them"
+                    f"the later transaction {hit['gtid']} deleted from "
+                    f"{escape_and_truncate(str(parent))}, and through a foreign key cascade may "
+                    f"have taken along rows of {escape_and_truncate(str(child))} that the "
+                    "recovery should have brought back"
                 )
 
     def _warn_of_emptied_tables(self, touched: TouchedRows) -> Iterator[str]:
@@ -165,7 +168,8 @@ class MistakeCheck:
             if gone := _list_emptied_tables(self._target, statement, self._wanted):
                 yield (
                     f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
-                    "may have been taken across it, like a dump that took no snapshot"
+                    "may have been running while that transaction was committed, as with a dump "
+                    "that took no snapshot"
                 )
 
     def _warn_of_differing_rows(
@@ -188,27 +192,27 @@ class MistakeCheck:
         are_there = (not any(lookup.differing(rows)) for rows in results)
         if next(are_there, False) and all(are_there):
             yield (
-                f"{escape_and_truncate(str(shape.table))} has the rows "
-                "that the mistake wrote, and the log does "
-                "not show whether it had them before. The backup may have had the mistake"
+                f"on the recovered server, {escape_and_truncate(str(shape.table))} has the rows "
+                "that the mistake wrote, and the binlog does not show whether it had them "
+                "before. The backup may already have contained the unwanted transactions"
             )
         for rows in touched.batches(shape.table):
             self.rows[shape.table] += len(rows)
             if row := next(lookup.differing(rows), None):
                 yield (
-                    f"rows of {escape_and_truncate(str(shape.table))} are "
-                    "not as before the mistake, such as the "
-                    f"row {lookup.name_of(row)}. The backup had the mistake, or later "
-                    "transactions or their cascades have changed or deleted these rows"
+                    f"rows of {escape_and_truncate(str(shape.table))} are not as before the "
+                    f"mistake, such as the row {lookup.name_of(row)}. Either the backup already "
+                    "contained the unwanted transactions, or later transactions or their "
+                    "cascades have changed or deleted these rows"
                 )
                 return
             for key in keys:
                 for value in lookup.find_rows_without_parent(rows, key):
                     yield (
-                        "without the mistake, rows of "
-                        f"{escape_and_truncate(str(key.child))} lack their parent "
-                        f"in {escape_and_truncate(str(key.parent))}, "
-                        f"such as those that refer to {value}"
+                        "because the unwanted transactions were left out, rows of "
+                        f"{escape_and_truncate(str(key.child))} lack their parent in "
+                        f"{escape_and_truncate(str(key.parent))}, such as the rows that refer to "
+                        f"the key {value}"
                     )
                     return
         if (
@@ -218,10 +222,10 @@ class MistakeCheck:
         ):
             count = f"SELECT COUNT(*) FROM {quote_table_name(shape.table)}"  # noqa: S608
             yield (
-                f"{escape_and_truncate(str(shape.table))} has no key, "
-                "so its rows do not show whether the backup "
-                "already lacked the equal rows that the mistake deleted. Check the result of "
-                f"{count}, or name the backup with --backup"
+                f"{escape_and_truncate(str(shape.table))} has no key, so its rows do not show "
+                "whether the backup already lacked some of the identical rows that the unwanted "
+                f"transactions deleted. Check the result of {count}, or name the backup with "
+                "--backup"
             )
 
     def _find_cascading_parents(
@@ -287,7 +291,10 @@ class _TableResolver:
             return None
         if (shape := self._shape_of(table)) is None:
             if table in self._present():
-                raise InexactError("the log does not show all changes of such a table")
+                raise InexactError(
+                    "the binlog does not show all changes of this kind of table, for example of "
+                    "a MEMORY table"
+                )
             return None
         self._columns[table] = shape.columns
         return shape, self._decoders.of(table, table_map, point)

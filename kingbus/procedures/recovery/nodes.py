@@ -48,14 +48,16 @@ class Nodes:
         self._failed += 1
         if self._failed >= len(self._addresses) and not self._was_reached:
             raise TargetError(
-                f"the server cannot reach any member: {why}",
-                hint="give an address that it can reach: --listener HOST:PORT",
+                f"the restored server cannot reach any member of the kingbus cluster: {why}",
+                hint="give a relay address that the restored server can reach: --listener "
+                "HOST:PORT",
             )
         self._denied += replication.is_login_refused
         if self._denied >= len(self._addresses):
             raise TargetError(
-                f"the relay no longer knows {replication.user}: the recovery was removed",
-                hint="repeat the command to start another one",
+                f"the relay no longer knows {replication.user}: the recovery was removed together "
+                "with this temporary replication user",
+                hint="repeat the command to start a new recovery",
             )
         self._at, self._reached_at = (self._at + 1) % len(self._addresses), now
         return why

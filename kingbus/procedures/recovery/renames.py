@@ -63,8 +63,9 @@ def check_rename_schemas_exist(
         creates = "; ".join(f"CREATE DATABASE {quote_sql_identifier(name)}" for name in absent)
         raise TargetError(
             f"a table is renamed from or to the schema {some(absent)}, which the server lacks",
-            hint=f"on the server: SET sql_log_bin=0; {creates}; and repeat the command. If the "
-            "schema has a collation of its own at the source, add its COLLATE",
+            hint="create the missing schemas on the restored server: SET sql_log_bin=0; "
+            f"{creates}; and repeat the command. If a schema has its own collation at the "
+            "source, add that COLLATE clause",
         )
 
 
@@ -148,10 +149,14 @@ def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) 
     ]
     if taken:
         found.append(
-            f"The source has given names to other tables: today's {some(taken)} at that end."
+            "The source has renamed tables since the recovery's end, so some names now mean "
+            f"other tables: today's {some(taken)} at that end."
         )
     if doubt := survey.get("names_doubt"):
-        found.append(f"Check that the source has not renamed the tables, because {doubt}")
+        found.append(
+            "Check that the source has not renamed the tables since the recovery's end. kingbus "
+            f"cannot tell, because {doubt}"
+        )
     return found
 
 

@@ -21,7 +21,7 @@ REQUIRED_RECOVERY_PRIVILEGES: Final[PrivilegeNeeds] = (
     *INSPECTION_PRIVILEGES,
     *REPLICATION_ADMIN_PRIVILEGES,
     PrivilegeNeed(
-        purpose="set GTIDs and workers",
+        purpose="set GTIDs and workers for parallel replication",
         mysql=("SYSTEM_VARIABLES_ADMIN",),
         mariadb=("REPLICATION SLAVE ADMIN",),
     ),

@@ -165,8 +165,8 @@ class Recovery:
         )
         if not plan["complete"]:
             raise TargetError(
-                "the server lacks transactions that are in neither log nor archive: "
-                f"{plan['missing'][:500]}",
+                "the restored server lacks transactions that are in neither log nor archive, so "
+                f"the relay cannot supply them: {plan['missing'][:500]}",
                 hint="restore a later backup",
             )
         error = checks.uncertain_end_error(plan)
@@ -208,10 +208,15 @@ class Recovery:
 
     def _report_plan_and_warnings(self, plan: RecoveryPlanData) -> None:
         if "until" in self._options.end:
-            self._report(f"the last transaction up to then was committed at {plan['time']}")
+            self._report(
+                "the last transaction up to the time given with --until was committed at "
+                f"{plan['time']}"
+            )
         if given_up := abandoned_gtids_of_plan(plan):
             names = escape_and_truncate(str(given_up), evidence.GTID_SET_CHARS_MAX)
-            self._report(f"{names} is left out: the source that followed never applied it")
+            self._report(
+                f"{names} is left out: after a failover, the source that followed never applied it"
+            )
         self.verification.warn(
             *warnings.recovery_target_warnings(plan), *warnings.skipped_transaction_warnings(plan)
         )
@@ -241,8 +246,8 @@ class Recovery:
         checks.check_no_local_writes(status)
         if error := status.replication.apply_error:
             self.verification.warnings.append(
-                "the data has whatever was changed by hand after an earlier run had stopped at "
-                f"this: {error}"
+                "the recovered data includes anything that was changed by hand after an earlier "
+                f"run had stopped at this replication error: {error}"
             )
         plan = self.planner.plan({"backup_gtids": ""})
         # Also allow the transactions that were lost in a change of source, because the server's
@@ -289,8 +294,8 @@ class Recovery:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
         except AdminApiError as error:
             self._report(
-                f"the relay cannot note what is left out: {error}. If this server becomes the "
-                "source, later recoveries need the same --without"
+                f"the relay cannot record what is left out of this recovery: {error}. If this "
+                "server becomes the source, later recoveries need the same --without"
             )
 
     def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[ReplicationStage]:
@@ -347,7 +352,8 @@ class Recovery:
         seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
         if find_missing_gtids(seen, end) or find_missing_gtids(end, seen):
             raise TargetError(
-                "the end has changed, because the source has written more meanwhile",
+                "the end has changed since the recovery was planned, because the source has "
+                "written more transactions meanwhile",
                 hint="repeat the command",
             )
         return ReplicationStage(
@@ -371,7 +377,9 @@ class Recovery:
         found = self._options.addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise TargetError(
-                "no member listens for replicas", hint="run kingbus server start on one of them"
+                "no member listens for replicas, so the restored server cannot replicate from "
+                "the relay",
+                hint="run kingbus server start on one of the cluster's members",
             )
         return found
 
@@ -394,7 +402,8 @@ class Recovery:
                     if seconds := standstill.seconds(executed):
                         why = replication.receive_error or replication.state
                         self._report(
-                            f"nothing was applied for {seconds} s; the server's status: {why}"
+                            f"nothing was applied for {seconds} s during the recovery; the "
+                            f"restored server's replication status is: {why}"
                         )
                     if steps.node_requires_tls(stage, replication):
                         self._tls, stage = True, replace(stage, tls=True)
@@ -445,9 +454,10 @@ class Recovery:
         executed = self._target.executed()
         if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
             raise TargetError(
-                f"the server has {escape_and_truncate(str(executed), 500)}, "
-                "which is not the end you chose",
-                hint="restore it again, and prevent writes to it meanwhile",
+                "after the recovery, the server has the GTID set "
+                f"{escape_and_truncate(str(executed), 500)}, which is not the end you chose",
+                hint="restore the backup again, and prevent writes to the server during the "
+                "recovery",
             )
         self._delete_recovery_users(self._users)
 
@@ -457,7 +467,10 @@ class Recovery:
                 if recovery["user"] in users:
                     self._api.delete_recoveries({"name": recovery["name"]})
         except AdminApiError as error:
-            self._report(f"the relay will remove the user of this recovery later: {error}")
+            self._report(
+                "the relay will remove the user of this recovery later, because deleting that "
+                f"temporary replication user failed now: {error}"
+            )
 
 
 class _StallDetector:

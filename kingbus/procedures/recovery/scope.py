@@ -114,7 +114,10 @@ def determine_recovery_scope(
     if is_first and tables is not None:
         warnings += selection.warn_of_unused_exclusions(patterns, tables)
     if target is None:
-        warnings.append("without --target, the patterns and the foreign keys are not checked")
+        warnings.append(
+            "without --target, the patterns of --only and the foreign keys are not checked "
+            "against a restored server"
+        )
     return RecoveryScope(
         patterns=patterns,
         since=since,
@@ -142,13 +145,16 @@ def check_scope_for_manual_attach(
     start = status.executed.subtract(locally_written_gtids(status))
     if status.tables and not start:
         raise TargetError(
-            "the server has tables, but no GTID set for their content",
-            hint="set it to that of the backup, or use kingbus recover run with --backup",
+            "the server has tables, but no GTID set for their content, so the relay cannot tell "
+            "where to start",
+            hint="set the server's GTID set to that of the backup, or use kingbus recover "
+            "run with --backup",
         )
     plan = plan_with({"backup_gtids": format_gtid_set(start), "only": list(only)})
     if not plan["complete"]:
         raise TargetError(
-            "the server lacks transactions that are in neither log nor archive",
+            "the restored server lacks transactions that are in neither log nor archive, so the "
+            "relay cannot supply them",
             hint="restore a later backup",
         )
     scope = determine_recovery_scope(

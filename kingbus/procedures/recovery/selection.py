@@ -47,7 +47,10 @@ def table_filter_survey_of(plan: RecoveryPlanData) -> OnlyData:
     """
     found = plan.get("only")
     if found is None:
-        raise TargetError("the relay does not know --only", hint="upgrade every member first")
+        raise TargetError(
+            "the relay does not know --only, because it runs an older version of kingbus",
+            hint="upgrade every member of the kingbus cluster first",
+        )
     return found
 
 
@@ -68,7 +71,10 @@ def patterns_added_earlier(
 
 
 def added_tables_message(added: Sequence[str]) -> str:
-    return f"renames or foreign keys tie the tables to {some(added)}, so these are recovered too"
+    return (
+        f"renames or foreign keys tie the tables of --only to {some(added)}, so these are "
+        "recovered too"
+    )
 
 
 def filter_start_gtids(
@@ -92,9 +98,9 @@ def filter_start_gtids(
             return since
     again = restore_again_hint(reseeded)
     raise TargetError(
-        "the server has got only "
-        f"{escape_and_truncate(','.join(record['only']), 500) or 'some tables'}, "
-        "although it counts the changes of all others as executed",
+        "in an earlier recovery with --only, the server has got only "
+        f"{escape_and_truncate(','.join(record['only']), 500) or 'some tables'}, although it "
+        "counts the changes of all other tables as executed",
         hint=f"go on with {format_only_option(record['only'])}, or {again}"
         if record["only"]
         else again,
@@ -102,7 +108,10 @@ def filter_start_gtids(
 
 
 def restore_again_hint(reseeded: str) -> str:
-    return f"restore the backup again; once that is done: {reseeded}"
+    return (
+        "restore the backup again; once that is done, clear the relay's record of the earlier "
+        f"recovery: {reseeded}"
+    )
 
 
 def check_all_filterable(
@@ -125,9 +134,9 @@ def check_all_filterable(
     # The relay stops listing unfilterable transactions at this limit, so more of them may follow.
     if not ahead and len(survey["unfilterable"]) > SKIPPED_INDIVIDUALLY_MAX:
         raise TargetError(
-            f"more than {SKIPPED_INDIVIDUALLY_MAX} transactions "
-            "cannot be filtered, so it is unknown whether "
-            "later ones can",
+            f"more than {SKIPPED_INDIVIDUALLY_MAX} transactions cannot be filtered by --only, and "
+            "the relay lists no more than that, so it is unknown whether the later transactions "
+            "can be filtered",
             hint=RECOVER_ALL_HINT,
         )
     if not ahead:
@@ -188,9 +197,9 @@ def check_replication_errors(replication: ReplicaStatus, *, is_filtered: bool) -
         name = "restore it again and name just those in" if is_filtered else "name them:"
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",
-            hint=f"if the backup has only some tables, {name} --only 'DB.TABLE,DB.*'. Otherwise, "
-            "on the server, SET sql_log_bin=0 and fix the cause in that session; then repeat the "
-            "command",
+            hint=f"if the backup has only some tables, {name} --only 'DB.TABLE,DB.*'. "
+            "Otherwise run SET sql_log_bin=0 on the restored server and fix the replication "
+            "error in that session; then repeat the command",
         )
 
 
@@ -286,16 +295,18 @@ def check_crossing_foreign_keys(
     if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
         if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN_FOREIGN_KEY_RULE]:
             raise TargetError(
-                f"this account cannot see whether foreign keys of {some(hidden)} cascade",
-                hint="use an account with all privileges",
+                "this MySQL account lacks the privileges to see whether the foreign keys of "
+                f"{some(hidden)} cascade",
+                hint="use a MySQL account with all privileges on the restored server",
             )
         parents = sorted({exact_table_pattern(key.parent.schema, key.parent.name) for key in blind})
         everything = patterns.patterns_extended_by(sorted({*parents, *more}))
         raise TargetError(
             f"changes of {some(parents)} cascade to "
-            f"{some(sorted({str(key.child) for key in blind}))}, and the log does not have the "
-            "rows that a cascade changes",
-            hint=f"with a backup that has both, use {format_only_option(everything)}",
+            f"{some(sorted({str(key.child) for key in blind}))}, which cannot be recovered alone, "
+            "because the binlog does not have the rows that a cascade changes",
+            hint="restore a backup that has both the parent and the child tables, and use "
+            f"{format_only_option(everything)}",
         )
     if crossing:
         drops = "; ".join(
@@ -312,7 +323,8 @@ def check_crossing_foreign_keys(
                 f"SET sql_log_bin=0, foreign_key_checks=0; {adds}"
             )
         raise TargetError(
-            "foreign keys would be checked against tables that are not recovered: "
+            "these foreign keys would be checked against tables that are not recovered, because "
+            "--only selects only one side: "
             f"{some([f'{key.child} to {key.parent}' for key in crossing])}",
             hint=hint,
         )
@@ -353,8 +365,8 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
     ]
     for reason, gtids in _group_gtids_by_reason(skipped).items():
         yield (
-            f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
-            f"these tables: {reword_for_option('--only', reason)}"
+            f"{some(gtids)} could not be filtered and is left out, including any changes that it "
+            f"made to the recovered tables: {reword_for_option('--only', reason)}"
         )
 
 

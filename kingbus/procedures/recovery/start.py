@@ -85,12 +85,14 @@ def check_gtid_gaps_unapplied(
         return f"repeat the command{option}"
 
     raise TargetError(
-        f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether "
-        f"their changes are in its data: {escape_and_truncate(str(unknown), GTID_SET_CHARS_MAX)}",
-        hint="a copy of a source's files without its binary logs has them; then, on the server: "
-        f"{'; '.join(statements)}; and {repeat(unknown)}. Only if it is of a replica that had not "
-        "applied them yet: run the statements that `kingbus recover plan "
-        f"--backup-gtids '{start}' --after {newest}` prints, and {repeat(holes)}",
+        f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows "
+        "whether their changes are in its data. The missing GTIDs are: "
+        f"{escape_and_truncate(str(unknown), GTID_SET_CHARS_MAX)}",
+        hint="if the backup is a copy of a source's files without its binary logs, it "
+        f"contains those transactions; then run on the server: {'; '.join(statements)}; and "
+        f"{repeat(unknown)}. Only if it is a copy of a replica that had not applied them yet: "
+        f"run the statements that `kingbus recover plan --backup-gtids '{start}' --after "
+        f"{newest}` prints, and {repeat(holes)}",
     )
 
 
@@ -114,8 +116,7 @@ def check_sample_matches_gtids(
             f"if the backup was loaded again, on the server: {statements}; and repeat the command"
         )
     raise TargetError(
-        "the server's rows are not those of "
-        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. "
-        f"{sample.difference}",
+        "the server's rows are not those of its GTID set "
+        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. {sample.difference}",
         hint=hint,
     )

@@ -82,9 +82,10 @@ def next_step(
     """
     if extra := find_missing_gtids(stage.end.union(stage.passed), executed):
         raise TargetError(
-            "the server has transactions that are not before "
-            f"the end: {_abbreviate_gtid_set(extra)}",
-            hint="restore it again, and prevent writes to it meanwhile",
+            "the restored server has transactions that are not before the end point of the "
+            f"recovery: {_abbreviate_gtid_set(extra)}",
+            hint="restore the server from the backup again, and prevent writes to it until "
+            "the recovery has finished",
         )
     missing = find_missing_gtids(executed, stage.end)
     if not missing:
@@ -120,14 +121,14 @@ def _check_replica_can_continue(
     if replication.apply_error:
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",
-            hint="on the server, SET sql_log_bin=0 and fix the cause in that session; then repeat "
-            "the command",
+            hint="on the restored server, run SET sql_log_bin=0 and fix the cause of the "
+            "error in that session; then repeat the command",
         )
     if replication.filters:
         raise TargetError(
             "the server has replication filters: "
             f"{', '.join(replication.filters)[:_MESSAGE_DETAIL_CHARS_MAX]}",
-            hint="restart it without them, and repeat the command",
+            hint="restart the restored server without replication filters, and repeat the command",
         )
     if replication.is_dump_refused:
         raise TargetError(
@@ -136,8 +137,10 @@ def _check_replica_can_continue(
     file, position = replication.executed_until
     if file == stage.file and position >= stage.position:
         raise TargetError(
-            f"the server has read everything, but has not applied {_abbreviate_gtid_set(missing)}",
-            hint="it ignores transactions from a server with its own server_id: set another one",
+            "the restored server has read everything, but has not applied the transactions "
+            f"{_abbreviate_gtid_set(missing)}",
+            hint="a replica ignores transactions that carry its own server_id: give the "
+            "restored server another server_id",
         )
 
 

@@ -113,7 +113,8 @@ class Target:
         if owner:
             raise TargetError(
                 f"another `kingbus recover run` works on {self.address}",
-                hint=f"wait for it; if it no longer runs, on the server: KILL {owner}",
+                hint="wait for the other recovery to finish; if that command is no longer "
+                f"running, end its session on the server: KILL {owner}",
             )
         self._is_claimed = True
 

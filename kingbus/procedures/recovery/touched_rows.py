@@ -225,7 +225,10 @@ class TouchedRows(TransactionReader):
                 was and was != now and not shorten_long_literal(was)
                 for was, now in zip(*pair, strict=False)
             ):
-                raise InexactError("it changed a JSON document that is too large for a query")
+                raise InexactError(
+                    "the transaction changed a JSON document that is too large to be compared in "
+                    "a query"
+                )
             old, new = ([image[at] for at in places if image] for image in (before, after))
             if not places or UNLOGGED_VALUE in old or UNLOGGED_VALUE in new:
                 for image, copies in ((before, 1), (after, -1)):

@@ -148,8 +148,9 @@ class RecoveryVerifier:
             if migration.is_dependent and not self._options.accepts_dependent:
                 raise TargetError(
                     migration.text,
-                    hint="--accept-dependent goes on, and saves the keys of the rows that need the "
-                    f"backfill again. To end there instead: --before {migration.gtid}",
+                    hint="to continue, add --accept-dependent, which saves the keys of the "
+                    "rows that need the backfill again. To end the recovery before the "
+                    f"backfill instead, use --before {migration.gtid}",
                 )
             self.warn(migration.warning)
 
@@ -172,11 +173,12 @@ class RecoveryVerifier:
         if not (is_resumed or plan.get("left_out_in_backup")):
             check_sample_matches_gtids(sample, status, start, backup)
         if sample.differ:
-            self.warn(f"before anything was applied, {sample.difference}")
+            self.warn(f"before the recovery applied any transaction, {sample.difference}")
         elif find_missing_gtids(backup, start) and not (is_resumed or sample.earlier):
             self.warn(
-                "the server counts more as executed than its backup has, and no row shows "
-                "whether an earlier run applied that, or the backup was loaded again since"
+                "the restored server's GTID set has more transactions than its backup, and the "
+                "sampled rows do not show whether an earlier recovery applied them or the backup "
+                "was loaded again afterwards"
             )
 
     def open_emptied_tables(
@@ -263,7 +265,10 @@ class RecoveryVerifier:
             precedes=self._backup_precedes,
         )
         if left_out or (following and plan["from"]):
-            self._report("looking up the rows that the mistake touched")
+            self._report(
+                "checking the restored server's rows to verify that the unwanted transactions "
+                "were not applied"
+            )
         try:
             # Compare rows with the transaction after the target only if nothing was skipped,
             # because otherwise the server's rows differ from the source's on purpose.
@@ -283,7 +288,10 @@ class RecoveryVerifier:
                     backup, (first[0] if first else plan)["time"]
                 )
         except (KingbusError, OSError, sqlite3.Error) as error:
-            self.warnings.append(f"the mistake could not be compared with the server: {error}")
+            self.warnings.append(
+                "could not verify that the restored server lacks the unwanted transactions: "
+                f"{error}"
+            )
 
     def _backup_precedes(self, transaction: FoundTransaction) -> bool:
         """Return whether the backup is known to be older than `transaction`. The evidence is either

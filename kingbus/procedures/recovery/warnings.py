@@ -40,7 +40,10 @@ def receiver_warning(status: SyncerStatusData) -> str:
         why = f"the receiver is {behind} s behind"
     else:
         return ""
-    return f"what the relay has not received is missing, and {why}"
+    return (
+        "the newest transactions may not be recovered: what the relay has not received is "
+        f"missing, and {why}"
+    )
 
 
 def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
@@ -67,16 +70,15 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
         and parse_time(began) > backup.written_at + CLOCK_SKEW_SECONDS_MAX
     ):
         raise TargetError(
-            f"the backup's position {place} is not one of the source, whose file of that name "
-            f"began after the backup was written, at {began}",
+            f"the backup's binlog position {place} must belong to another server, because the "
+            f"source's file of that name began after the backup was written, at {began}",
             hint=hint,
         )
     yield (
-        f"the backup names only the position {place}. It was taken for "
-        f"'{escape_and_truncate(plan['from'], GTID_SET_CHARS_MAX)}', "
-        "by the source's file of that name"
-        f"{f', which began at {began}' if began else ''}. That holds only for a backup of the "
-        f"source itself; for one of a replica, {hint}"
+        f"the backup has no GTID set, and names only the position {place}. It was converted to "
+        f"the GTID set '{escape_and_truncate(plan['from'], GTID_SET_CHARS_MAX)}' using the "
+        f"source's binlog file of that name{f', which began at {began}' if began else ''}. That "
+        f"holds only for a backup of the source itself; for a backup of a replica, {hint}"
     )
 
 
@@ -103,15 +105,16 @@ def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
         if len(earlier) > GTID_SET_CHARS_MAX:
             earlier = "the set `left_out_earlier` of kingbus recover plan --json"
         yield (
-            f"the data has the changes of {earlier}, which were left out when another server "
-            f"became the source. To have it without them, restore again and add --without {earlier}"
+            f"the recovered data includes the transactions {earlier}, which were skipped when "
+            "another server became the source. To recover without them, restore again and add "
+            f"--without {earlier}"
         )
     if had := plan.get("left_out_in_backup"):
         yield (
-            "the backup may have the changes of "
-            f"{escape_and_truncate(had, GTID_SET_CHARS_MAX)}, which were left "
-            "out when another server "
-            "became the source. To have the data without them, use a backup from before them"
+            "the backup may include the transactions "
+            f"{escape_and_truncate(had, GTID_SET_CHARS_MAX)}, which were skipped when another "
+            "server became the source. To recover without them, use a backup from before those "
+            "transactions"
         )
 
 
@@ -146,9 +149,8 @@ def check_dependents(plan: RecoveryPlanData) -> None:
         which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
     raise TargetError(
-        f"{_dependent_count_text(found)} on what is left out, and would bring its changes back "
-        "or go wrong "
-        f"without it: {which}",
+        f"{_dependent_count_text(found)} on what is left out of this recovery, and would bring "
+        f"the skipped changes back or go wrong without them: {which}",
         hint=hint,
     )
 
@@ -156,15 +158,15 @@ def check_dependents(plan: RecoveryPlanData) -> None:
 def skipped_transaction_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if doubtful := GtidSet.parse(plan.get("doubtful_gtid_set", "")):
         yield (
-            f"later transactions met other rows at the source than here, so their result may be "
-            f"wrong: {_format_first_gtid(doubtful)}. See kingbus recover plan --list-dependent"
+            "because this recovery skips transactions, later transactions met other rows at the "
+            "source than on the restored server, so their result may be wrong: "
+            f"{_format_first_gtid(doubtful)}. See kingbus recover plan --list-dependent"
         )
     if found := dependent_gtids_of_plan(plan):
         yield (
-            "the data is not as if what was left out had never happened: "
-            f"{_dependent_count_text(found)} on it, "
-            f"and may have brought its changes back or put values into wrong columns: "
-            f"{_format_first_gtid(found)}"
+            "the recovered data is not as if what was left out had never happened: "
+            f"{_dependent_count_text(found)} on the skipped transactions, and may have brought "
+            f"their changes back or put values into wrong columns: {_format_first_gtid(found)}"
         )
 
 
@@ -174,16 +176,18 @@ def unknown_outcome_warning(left_out: GtidSet) -> str:
     """
     shown = next(iter_gtid_strings(left_out)) if has_too_many_to_list(left_out) else named(left_out)
     return (
-        f"the server had {named(left_out)} before, and nothing shows whether it was left out or "
-        f"applied. See what it changed: kingbus binlog find --gtid '{shown}'"
+        f"the restored server's GTID set already had {named(left_out)} before this recovery, so "
+        "it is unknown whether that was skipped or applied. To see the changes: kingbus binlog "
+        f"find --gtid '{shown}'"
     )
 
 
 def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
     if children:
         yield (
-            f"foreign keys set values in {some(children)}, which the log does not show. Later "
-            "changes of those rows may have brought back what is left out"
+            f"foreign keys set values in {some(children)} by cascades, which the binlog does not "
+            "record. Later changes of those rows may have brought back what is left out of this "
+            "recovery"
         )
 
 
@@ -196,8 +200,9 @@ def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -
     """
     if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
         yield (
-            "what is left out concerns a trigger, a view or a stored program. The log does not "
-            "show which tables that changes, so later transactions may depend on it unnoticed"
+            "what is left out of this recovery involves a trigger, a view or a stored program. "
+            "The binlog does not show which tables that object changes, so later transactions "
+            "may depend on it unnoticed"
         )
 
 
@@ -213,24 +218,25 @@ def gtid_gap_warnings(holes: GtidSet) -> Iterator[str]:
 
 def older_backup_warning(executed: GtidSet) -> str:
     return (
-        "the server counted only "
-        f"{escape_and_truncate(format_gtid_set(executed), GTID_SET_CHARS_MAX)} "
-        "as executed. If "
-        "it was restored from an older backup than the one named, what came between is missing"
+        "the restored server's GTID set was only "
+        f"{escape_and_truncate(format_gtid_set(executed), GTID_SET_CHARS_MAX)}. If the server was "
+        "restored from an older backup than the one you named, the transactions between the two "
+        "backups are missing"
     )
 
 
 def emptied_table_warnings(tables: Sequence[Table], why: str) -> Iterator[str]:
     if tables:
         names = some([str(table) for table in tables])
-        yield f"any rows that {names} had at the backup are missing: {why}"
+        yield f"any rows that {names} had at the backup are missing on the restored server: {why}"
 
 
 def prepared_xa_warnings(xids: Sequence[str]) -> Iterator[str]:
     for xid in xids:
         yield (
-            "an XA transaction was prepared at the end. It keeps its locks, and its changes are "
-            f"not visible. Before applications use the server: XA COMMIT {xid} or XA ROLLBACK {xid}"
+            "an XA transaction was prepared, but not committed, at the recovery's end point. It "
+            "keeps its locks, and its changes are not visible. Before applications use the "
+            f"server, run XA COMMIT {xid} or XA ROLLBACK {xid}"
         )
 
 

@@ -70,14 +70,15 @@ class Comparison:
                     raise
         split = compared()
         if had and not split.kept.overlaps(had):
-            raise InexactRewindError("it has no transaction in common with the source")
+            raise InexactRewindError("the server has no transaction in common with the source")
         # Require a new copy, because a replica skips events with its own server id and would never
         # get these transactions back.
         if lost := subtract_known_gtids(
             state, select_gtids_written_by(state.uuid, relayed), split.kept
         ):
             raise InexactRewindError(
-                f"it has lost transactions that it wrote: {abbreviate_gtid_set(lost)}"
+                "the server has lost transactions that it wrote while it was the source: "
+                f"{abbreviate_gtid_set(lost)}"
             )
         return split
 
@@ -115,5 +116,6 @@ class Comparison:
             return
         if transaction_time(relayed).timestamp() < min(started, written - 1):
             raise InexactRewindError(
-                f"since its last start it has reused the GTID {abbreviate_gtid_set(last)}"
+                "since its last start, the server has logged a different transaction under the "
+                f"already relayed GTID {abbreviate_gtid_set(last)}"
             )

@@ -127,12 +127,18 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
     )
     went_on = "it went on committing, so semi-sync was off or had timed out"
     if not lost_at:
-        yield "the relay does not know that its commits waited for semi-sync"
+        yield "the relay has no record that this server's commits waited for semi-sync"
     for run in (each for each in earlier if each.times):
         if run.was_shut_down:
-            yield "it was shut down, which confirms the commits that wait"
+            yield (
+                "the server was shut down cleanly, which confirms the commits that are waiting "
+                "for semi-sync"
+            )
         if not run.was_relayed or max(run.times) > lost_at + CLOCK_SKEW_TOLERANCE_SECONDS:
-            yield "it committed these transactions while the relay did not see semi-sync on there"
+            yield (
+                "the server committed these transactions while the relay did not see semi-sync "
+                "enabled on that server"
+            )
         if (
             run.went_on
             or run.groups > BLOCKED_COMMIT_GROUPS_MAX
@@ -144,11 +150,17 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
     # A server without SET PERSIST forgets semi-sync at a restart, so its current setting says
     # nothing about earlier runs.
     if not waits and (present.times or facts.dialect.can_persist):
-        yield "its semi-sync is off, or can time out"
+        yield (
+            "the server's semi-sync is off, or can time out and confirm commits without an "
+            "acknowledgement"
+        )
     if present.times and not present.was_relayed and semi_sync is not None:
         if facts.may_have_toggled_semi_sync and (
             facts.started < lost_at or present.may_have_gone_on
         ):
-            yield "it restarted, and semi-sync may have been switched on only later"
+            yield (
+                "the server restarted, and semi-sync may have been switched on only later than "
+                "these commits"
+            )
         if semi_sync.clients:
-            yield "another replica acknowledges its commits"
+            yield "another replica acknowledges this server's semi-sync commits"

@@ -115,7 +115,10 @@ class _UnreplicatedEventReader:
             self._is_own = False
         found.runs.take(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
-            self._mark_as_not_undoable("it has applied transactions of the source after its own")
+            self._mark_as_not_undoable(
+                "the server has applied transactions of the source after its own unreplicated "
+                "transactions"
+            )
         if not self._is_own or header.type in _FILE_LEVEL_EVENTS:
             return
         self._saved.write(self._description + event)
@@ -127,7 +130,9 @@ class _UnreplicatedEventReader:
         except (RefusedError, MalformedEventError) as error:
             self._mark_as_not_undoable(str(error))
         if header.type == EventType.XA_PREPARE or found.mistake.has_xa:
-            self._mark_as_not_undoable("one of them prepares or ends an XA transaction")
+            self._mark_as_not_undoable(
+                "an unreplicated transaction prepares, commits or rolls back an XA transaction"
+            )
 
     def _begin_transaction(self, gtid: tuple[bytes, str, int]) -> None:
         self._is_own = self._own.contains_gtid(*gtid)
@@ -167,7 +172,9 @@ def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
         sync_directory(part.parent)
     except OSError as error:
         raise KingbusError(
-            f"{part}: {error.strerror or error}", hint="name another directory with --save-to"
+            f"{part}: {error.strerror or error}",
+            hint="use --save-to to name a writable directory for the copy of the "
+            "unreplicated transactions",
         ) from error
     finally:
         with suppress(OSError):

@@ -128,13 +128,20 @@ class Replication:
         elif is_broken and is_ours and not self._is_set_up:
             self._point_channel_at_relay(server, name)
         elif link.is_dump_refused and _PURGED_GTIDS_ERROR_PATTERN.search(link.receive_error.text):
-            raise InexactRewindError(f"the relay cannot serve it: {link.receive_error}")
+            raise InexactRewindError(
+                "the relay no longer has the transactions that the server needs: "
+                f"{link.receive_error}"
+            )
         elif error := link.apply_error or (link.receives == "No" and link.receive_error):
             raise KingbusError(f"{server.address} does not replicate: {error}")
         elif link.receives == "Yes" and link.applies:
             has_all = not now.lacks(relayed)
             is_applying = now.executed != before.executed
-            return None if has_all or is_applying else "it has applied nothing yet"
+            return (
+                None
+                if has_all or is_applying
+                else "the replica is connected, but has applied no transaction yet"
+            )
         return str(link.receive_error) or "the replica is still connecting"
 
     def _point_channel_at_relay(self, server: Server, name: str) -> None:
@@ -149,7 +156,10 @@ class Replication:
         ]
         self._is_set_up = True
         if not nodes:
-            raise KingbusError("no member listens for replicas", hint="kingbus server start")
+            raise KingbusError(
+                "no member listens for replicas, so the server has no address to replicate from",
+                hint="kingbus server start",
+            )
         if self._user is not None:
             user, password = self._user[0], self._user[1].reveal()
         else:
@@ -180,8 +190,9 @@ class Replication:
         self._report(f"attached {server.address} to the relay at {nodes[0]}, as {user}")
         if len(nodes) > 1 and not (dialect.has_source_lists or self._listeners):
             self._report(
-                f"note: {server.address} moves to another node only while a guard runs; "
-                "--listener attaches servers to a load balancer"
+                f"note: if its kingbus node fails, {server.address} moves to another node only "
+                "while `kingbus guard` runs; use --listener to attach servers to a load balancer "
+                "instead"
             )
 
     def _set_gtid_position(self, server: Server, state: Facts) -> None:

@@ -145,7 +145,10 @@ def _undo_row_changes(account: Account, mistake: Mistake, note: str, report: Und
         raise InexactRewindError(str(error)) from error
     except ServerRefusedError as error:
         if error.code in _ROW_REJECTED_ERROR_CODES:
-            raise InexactRewindError(f"it does not take its former rows: {error}") from error
+            raise InexactRewindError(
+                "the server does not take its former rows back, because a constraint or trigger "
+                f"rejects them: {error}"
+            ) from error
         raise
     except (OSError, sqlite3.Error) as error:
         hint = "set TMPDIR to a directory with room"
@@ -164,7 +167,10 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
     if not has_no_writes_since_rewind(split, logged, is_mariadb=dialect.is_mariadb):
-        raise InexactRewindError("it has been written to during a rewind")
+        raise InexactRewindError(
+            "the server committed a new transaction while its unreplicated transactions were "
+            "being undone"
+        )
     server.ask(dialect.forget, seconds=_SLOW_STATEMENT_SECONDS_MAX)
     old.unlock()
     if not dialect.is_mariadb:

@@ -8,7 +8,7 @@ from kingbus.servers.privileges import REPLICATION_ADMIN_PRIVILEGES, PrivilegeNe
 REQUIRED_PRIVILEGES: Final[PrivilegeNeeds] = (
     *rights.FENCE,
     *REPLICATION_ADMIN_PRIVILEGES,
-    PrivilegeNeed(purpose="read its binary log", both=("REPLICATION SLAVE",)),
+    PrivilegeNeed(purpose="read the former source's binary log", both=("REPLICATION SLAVE",)),
 )
 REWIND_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
@@ -20,7 +20,7 @@ REWIND_PRIVILEGES: Final[PrivilegeNeeds] = (
         mysql=("CONNECTION_ADMIN",),  # MySQL needs this privilege to write while `read_only` is on.
         mariadb=("BINLOG ADMIN",),
     ),
-    PrivilegeNeed(purpose="end the other sessions meanwhile", both=("PROCESS",)),
+    PrivilegeNeed(purpose="end the other sessions during a rewind", both=("PROCESS",)),
 )
 OPTIONAL_PRIVILEGES: Final = (
     REWIND_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES + rights.MOVE_EVENTS_PRIVILEGES

@@ -150,7 +150,8 @@ def _read_expected_server(server: Server, identity: str) -> Facts:
     if identity and state.uuid != identity:
         raise UnexpectedServerError(
             f"{server.address} is the server {state.uuid}, not {identity}. Nothing was changed",
-            hint=f"if it has the source's data: {instance_add_command(server.address)}",
+            hint="if the new server has the source's data, record it in the cluster: "
+            f"{instance_add_command(server.address)}",
         )
     return state
 
@@ -160,7 +161,10 @@ def lock(server: Server, *, waits: bool = False) -> None:
     each other's sessions.
     """
     if not server.holds(REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0):
-        raise ConcurrentPromotionError(f"another command or a guard is at work at {server.address}")
+        raise ConcurrentPromotionError(
+            f"another command or a guard is at work at {server.address}, and holds the rejoin "
+            "lock there"
+        )
     server.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_IDLE_SECONDS}")
 
 
@@ -282,16 +286,23 @@ class Rejoin:
         dump may have left its data incomplete. The server's GTIDs would not reveal that.
         """
         if entry.role == ROLE_SEEDING and not self._options.is_seeded:
-            raise InexactRewindError("a copy to it has begun, and has not ended")
+            raise InexactRewindError(
+                "`kingbus instance seed` began to copy data to the server, and has not finished"
+            )
         if state.loading:
-            raise KingbusError(f"{self._address}: {state.loading}", hint="wait until it has ended")
+            raise KingbusError(
+                f"{self._address}: {state.loading}",
+                hint="wait until the data import has ended, and repeat the command",
+            )
         if self._options.only_unconfirmed and entry.awaits_rejoin:
             # Refuse a server whose binary log was reset by somebody else, as happens when a dump is
             # loaded. `--rewind` resets the log too, so the server's start time is recorded below.
             # If that time is unchanged, a repeated command knows that kingbus did the reset.
             is_ours = entry.started == state.started or rewind.is_pending(self._server)
             if state.executed and state.purged.contains(state.executed) and not is_ours:
-                raise InexactRewindError("its binary log was reset, as for loading a dump")
+                raise InexactRewindError(
+                    "the server's binary log was reset, as happens when an SQL dump is loaded"
+                )
             self._edit({"address": self._address, "started": state.started, "if_role": entry.role})
 
     def _record(self, entry: Instance, state: Facts, *, inherits: str) -> None:
@@ -332,7 +343,8 @@ class Rejoin:
         self._report_restart_to_relay(state)
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
-                f"an administrator was writing at {self._address}, which read_only does not prevent"
+                f"an administrator was writing at {self._address}, which read_only does not "
+                "prevent on MariaDB"
             )
         if self._options.rewinds:
             if rewind.is_pending(self._server):
@@ -352,7 +364,9 @@ class Rejoin:
         if suspect and not self._options.is_seeded:
             entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
             _, reason, hint = describe_possible_row_loss(entry)
-            self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
+            self.notes.append(
+                f"{reason}. No failover guard will promote this server until you {hint}"
+            )
 
     def _attach_server_to_relay(self, entry: Instance, before: Facts) -> None:
         # Make the server read-only once more. MariaDB lets administrators write despite
@@ -404,13 +418,14 @@ class Rejoin:
             raise OwnTransactionsError(
                 f"{self._address} is read-only now, but has just been "
                 f"written to: {abbreviate_gtid_set(own)}",
-                hint=f"take that back there: {self._again} --rewind",
+                hint=f"to undo those writes on that server, run: {self._again} --rewind",
             )
 
     def _refuse_own_transactions(self, state: Facts) -> None:
         if rewind.is_pending(self._server):
             raise OwnTransactionsError(
-                f"a rewind of {self._address} was interrupted",
+                f"a rewind of {self._address} was interrupted before its unreplicated "
+                "transactions were fully undone",
                 hint=f"finish it: {self._again} --rewind",
             )
         if not (split := self._find_unreplicated_gtids(state)).own:
@@ -444,7 +459,10 @@ class Rejoin:
         if log.inexact:
             self._report(f"  they cannot be taken back: {log.inexact}")
         reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
-        self._report(f"saved them; to see their rows: {reader} -v {quote_shell_word(log.file)}")
+        self._report(
+            f"saved the unreplicated transactions to a file; to see their rows: {reader} -v "
+            f"{quote_shell_word(log.file)}"
+        )
 
     def _undo_unreplicated_changes(self, before: Facts, split: GtidSplit) -> None:
         check(look(self._server), rights.REWIND_PRIVILEGES)
@@ -455,14 +473,19 @@ class Rejoin:
             try:
                 log = own_log.read(self._server, split, self._options.save_to, spool)
             except ServerRefusedError as error:
-                raise InexactRewindError(f"its binary log cannot be read: {error}") from error
+                raise InexactRewindError(
+                    f"the server's binary log cannot be read: {error}"
+                ) from error
             self._report_unreplicated_changes(log, split)
             if self._options.only_unconfirmed:
                 self._check_no_commit_was_confirmed(log, before)
             if log.inexact:
                 raise InexactRewindError(log.inexact)
             rows = rewind.rewind(self._options.account, self._old, split, log.mistake)
-        self._report(f"took them back at {self._address}: {format_row_count(rows)}")
+        self._report(
+            f"undid the unreplicated transactions (took them back) at {self._address}: "
+            f"{format_row_count(rows)}"
+        )
         self._record_rewind_in_journal(log, split)
 
     def _record_rewind_in_journal(self, log: UnreplicatedLog, split: GtidSplit) -> None:
@@ -492,5 +515,6 @@ class Rejoin:
         if why:
             raise MaybeConfirmedError(
                 f"{self._address} may have confirmed commits that only it has: {why}",
-                hint=f"repeat at the source what matters, and then: {self._again} --rewind",
+                hint="repeat on the current source any of these transactions that you need, "
+                f"and then run: {self._again} --rewind",
             )

@@ -116,7 +116,10 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
         except ServerRefusedError as error:
             if error.code != _ER_RESTART_SERVER_FAILED:
                 raise
-            report(f"{server.address} has its copy and shuts down. It has no supervisor: start it")
+            report(
+                f"the clone to {server.address} is complete and mysqld is shutting down. It has "
+                "no supervisor to restart it: start it yourself"
+            )
         finally:
             server.interrupt()
     return True

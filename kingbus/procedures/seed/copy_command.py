@@ -98,7 +98,8 @@ def check_command_can_start(command: str) -> None:
     is_built_in = _run_shell("-c", 'PATH=/dev/null; command -v "$0"', program.name).returncode == 0
     if "/" in program.name or not is_built_in:
         raise KingbusError(
-            f"the command of --with does not exist, or is not executable: {program.name}",
+            "the copy command given with --with does not exist, or is not executable: "
+            f"{program.name}",
             hint=_NOTHING_CHANGED_HINT,
         )
 
@@ -125,7 +126,8 @@ def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
     """
     if supports_seed_check(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
         raise KingbusError(
-            f"the checks of the command of --with have exited with {code}",
+            "the copy script given with --with failed its preliminary checks (SEED_CHECK=1), "
+            f"with exit status {code}",
             hint=_NOTHING_CHANGED_HINT,
         )
 

@@ -96,7 +96,10 @@ class DonorChooser:
             if facts.uuid == self._target.identity:
                 raise KingbusError(f"{self._target.address} cannot be copied from itself")
             if entry.identity not in {"", facts.uuid}:
-                raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
+                raise KingbusError(
+                    f"{entry.address} is another server now than the cluster recorded; its UUID "
+                    f"is {facts.uuid}"
+                )
             # `--from` may name a recorded server by another address, such as its IPv4 address.
             is_the_source = entry.role == ROLE_SOURCE or is_source(self._status, facts)
             suspect = sightings.report_server_start(self._member, self._channel, server, facts)
@@ -123,8 +126,8 @@ class DonorChooser:
             ):
                 raise KingbusError(
                     f"{donor.address} lacks tables of the source, or their rows: {lacking}",
-                    hint="name another donor, or leave out --from. For a copy that is never "
-                    "promoted, add --no-promote",
+                    hint="name another server to copy from with --from, or omit --from. If "
+                    "the new replica is never to become the source, add --no-promote",
                 )
 
     def _check_transactions(
@@ -141,7 +144,10 @@ class DonorChooser:
             if facts.lacks(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
         if facts.lacks(needed):
-            raise KingbusError(f"{facts.address} lacks transactions that the copy must have")
+            raise KingbusError(
+                f"{facts.address} lacks transactions that a copy of it would need and could not "
+                "get by replication"
+            )
         if is_the_source:
             self._wait_for_relay_to_catch_up(facts, report)
 
@@ -167,7 +173,8 @@ class DonorChooser:
             loop.run(turn)
         except DeadlinePassedError as error:
             raise KingbusError(
-                f"{error}, so it could not serve a copy of that server", hint="kingbus status"
+                f"{error}, so a copy of that server could not replicate from the relay",
+                hint="kingbus status",
             ) from error
 
     def _check_donor_is_promotable(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
@@ -186,4 +193,8 @@ class DonorChooser:
         waived = _FLAWS_IRRELEVANT_TO_DONORS + (_FLAWS_ALLOWED_IF_NAMED if is_named else ())
         found = judge(entry, facts, Judgement.of(row), ours=ours, waived=waived)
         if not found.is_promotable and found.verdict != "source":
-            raise KingbusError(found.reason, hint="name another donor, or leave out --from")
+            raise KingbusError(
+                found.reason,
+                hint="name another server to copy from with --from, or omit --from to let "
+                "kingbus choose",
+            )

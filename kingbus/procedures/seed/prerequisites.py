@@ -83,7 +83,7 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
         raise KingbusError(
             "CLONE copies only InnoDB, and would leave empty: "
             f"{escape_and_truncate(', '.join(left), 300)}",
-            hint=f"convert them at the source, or {COPY_COMMAND_HINT}",
+            hint=f"convert these tables to InnoDB at the source, or {COPY_COMMAND_HINT}",
         )
     _check_datadir_settings_match(server, donor)
     _check_external_files(server, donor)
@@ -107,7 +107,8 @@ def _check_datadir_settings_match(server: Server, donor: Server) -> None:
     ]:
         found, needed = (", ".join(f"{n}={each[n]}" for n in names) for each in (own, wanted))
         raise KingbusError(
-            f"{server.address} has {found}, and cannot use the files of {donor.address}",
+            f"{server.address} was initialized with {found}, and cannot use the data files of "
+            f"{donor.address}, whose settings differ",
             hint=f"initialize {server.address} again with {needed}",
         )
 
@@ -149,6 +150,7 @@ def _check_login(server: Server, donor: Server) -> None:
     user, _, host = client.rpartition("@")
     if not donor.rows(_MATCHING_ACCOUNT_QUERY, (user, account.rpartition("@")[2], host)):
         raise KingbusError(
-            f"the copy would have the accounts of {donor.address}, and none is for {client}",
+            f"the clone would replace the server's accounts with those of {donor.address}, and "
+            f"none of those lets {client} log in",
             hint=f"create the account {account} at the source, with the same password and rights",
         )

@@ -118,9 +118,14 @@ class Seed:
                 member, options.channel, options.account, copy, self._report
             )
         except ServerError as error:
-            self.notes.append(f"its tables were not compared with the source's: {error}")
+            self.notes.append(
+                f"the new copy's tables were not compared with the source's tables: {error}"
+            )
         if self._lacking:
-            return f"its copy lacks tables of the source, or their rows: {self._lacking}"
+            return (
+                "the data copied to this server lacks tables of the source, or their rows: "
+                f"{self._lacking}"
+            )
         return self._inherited
 
     def check_result(self) -> None:
@@ -150,7 +155,10 @@ class Seed:
             raise KingbusError(why, hint=clone.COPY_COMMAND_HINT)
         if self._has_finished_earlier_clone(entry, facts):
             self._prove_relay()
-            self._report(f"{self._address} has its copy already")
+            self._report(
+                f"{self._address} has its copy already from an interrupted run, so the clone is "
+                "skipped"
+            )
             return
         with CloneDryRun(server, account, self._report) as rehearsal:
 
@@ -220,15 +228,18 @@ class Seed:
         if facts is not None:
             if facts.dialect.flavor != donor.dialect.flavor:
                 raise KingbusError(
-                    f"{self._address} ({facts.version}) cannot continue from the GTIDs of "
-                    f"{donor.address} ({donor.version})"
+                    f"{self._address} ({facts.version}) cannot use the GTIDs of {donor.address} "
+                    f"({donor.version}), because MySQL and MariaDB GTIDs are incompatible"
                 )
             copy_command.run_own_checks(command, environment)
             self._prove_relay()
             self._prepare_target_for_copy(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
         if code := copy_command.run(command, environment):
-            raise KingbusError(f"the command of --with has exited with {code}", hint=_RETRY_HINT)
+            raise KingbusError(
+                f"the copy command given with --with has exited with {code} as its status",
+                hint=_RETRY_HINT,
+            )
         self._check_copy(self._wait_until_server_is_up(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
@@ -272,7 +283,11 @@ class Seed:
             self._member, options.channel, options.account, server, facts
         )
         if not self._fetch_relay_addresses():
-            raise KingbusError("no member listens for replicas", hint="kingbus server start")
+            raise KingbusError(
+                "no member listens for replicas, so the copy would have no address to replicate "
+                "from",
+                hint="kingbus server start",
+            )
         if facts.dialect.is_mariadb and not server.rows("SELECT @@GLOBAL.log_bin")[0][0]:
             hint = "restart it with log_bin and log_slave_updates"
             raise KingbusError(f"{self._address} has no binary log", hint=hint)
@@ -308,7 +323,8 @@ class Seed:
                 raise KingbusError(
                     f"{self._address} replicates from {link.address}, and a seed would remove "
                     "that channel and its data. Nothing was changed",
-                    hint=f"if you want that, first run at {self._address}: {stop}",
+                    hint=f"to give up that replication channel, first run at {self._address}: "
+                    f"{stop}",
                 )
 
     def _check_donor_privileges(self, donor: Server, _: Facts) -> None:
@@ -324,7 +340,9 @@ class Seed:
     def _acquire_seed_lock(self, facts: Facts) -> None:
         # Check that the address still leads to the same server, which can change behind a proxy.
         if look(self._server).uuid != facts.uuid:
-            raise KingbusError(f"{self._address} leads to another server now")
+            raise KingbusError(
+                f"{self._address} leads to another server now than when this command began"
+            )
         if not self._server.holds(SEED_LOCK_NAME, seconds=2):
             raise KingbusError(f"another command is seeding {self._address}")
         self._server.ask(f"SET SESSION wait_timeout = {int(clone.COPY_SECONDS_MAX)}")
@@ -408,7 +426,10 @@ class Seed:
         try:
             loop.run(turn)
         except DeadlinePassedError as error:
-            raise KingbusError(str(error), hint="then run the command again") from error
+            raise KingbusError(
+                str(error),
+                hint="once the server is up and its clone has ended, run the command again",
+            ) from error
         return look(self._server)
 
 

@@ -172,10 +172,12 @@ def choose_channel_for_source(facts: Facts, channels: Sequence[Channel]) -> Chan
         return min(ours, key=_channel_preference_key)
     for unknown in (each for each in channels if each.origin is Origin.UNKNOWN):
         raise KingbusError(
-            f"the {unknown.label} of {facts.address} has received no transaction, and that "
-            "server cannot be asked, so it may or may not bring the source's transactions",
-            hint="let it receive a transaction, and repeat the command. If it is a leftover, "
-            f"remove it there first: {_format_channel_removal_sql(facts, unknown)}",
+            f"the {unknown.label} of {facts.address} has received no transaction, and its "
+            "upstream server cannot be queried, so the channel may or may not bring the source's "
+            "transactions",
+            hint="let that replication channel receive a transaction, and repeat the "
+            "command. If the channel is unused, remove it on that server first: "
+            f"{_format_channel_removal_sql(facts, unknown)}",
         )
     return None
 
@@ -207,7 +209,7 @@ def find_duplicate_channels(
         raise KingbusError(
             f"{facts.address} has two channels for the source's transactions: the {kept.label}, "
             f"and the {other.label}. {why}",
-            hint="remove the wrong one there, for example with: "
+            hint="remove the unwanted replication channel on that server, for example with: "
             f"{_format_channel_removal_sql(facts, other)}",
         )
     return duplicates

@@ -79,7 +79,10 @@ def stop_events_at_old_source(server: Server, state: Facts, *, was_on: bool) -> 
     if state.grants.allow("EVENT"):
         failures = list(disable(server, state))
     if failures and was_on:
-        yield f"{failures[0]}, so its event scheduler stays off; a restart must not bring it back"
+        yield (
+            f"{failures[0]}, so that server's event scheduler stays off; make sure that a restart "
+            "does not switch the scheduler on again"
+        )
     elif was_on:
         server.ask(statements.set_event_scheduler_statement("ON"))
 

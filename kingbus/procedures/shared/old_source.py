@@ -218,7 +218,10 @@ class OldSource:
                     self._report(f"{self.address} is read-only")
                 return look(self._server)
         rights.check(state, rights.KILL_SESSIONS_PRIVILEGES)
-        raise PromotionError(why, hint="see SHOW PROCESSLIST there")
+        raise PromotionError(
+            why,
+            hint="run SHOW PROCESSLIST on that server to find the sessions that block read_only",
+        )
 
     def unlock(self) -> None:
         """Release the global read lock that `fence` took on a MariaDB server, so that
@@ -244,7 +247,10 @@ class OldSource:
             for row in rows[:5]
         ]
         who = f"session {', '.join(named)}" if named else "a session that has locked tables"
-        return f"read_only is held up at {self.address}, by {who}"
+        return (
+            f"read_only is held up at {self.address}: it cannot be switched on while it is "
+            f"blocked by {who}"
+        )
 
     def _fence_with_kills(self, fencing: list[str], state: Facts) -> None:
         server = self._server
@@ -362,7 +368,10 @@ class OldSource:
 
     def _end(self, other: Server, rows: Iterable[Row]) -> set[int]:
         if ended := _kill_sessions(other, [int(row["Id"]) for row in rows]):
-            self._report(f"read_only is held up at {self.address}; sessions ended: {len(ended)}")
+            self._report(
+                f"other sessions block switching on read_only at {self.address}; sessions ended "
+                f"with KILL: {len(ended)}"
+            )
         return ended
 
     def _sessions_waiting_for_lock(self) -> list[Row]:

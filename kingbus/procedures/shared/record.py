@@ -71,7 +71,8 @@ class PromotionRecordStore:
         last = self._member.api.get_binlog_syncer_status(channel=self._channel).get("promotion")
         if last is not None and last["id"] != record.id:
             raise ConcurrentPromotionError(
-                f"the promotion of {last['candidate']} has begun meanwhile"
+                "another command or failover guard has begun the promotion of "
+                f"{last['candidate']} meanwhile"
             )
 
     def note_fence(

@@ -54,7 +54,10 @@ class Relay:
             channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
         )
         if self.sources.get("by_position"):
-            raise PromotionError("without GTIDs it is unknown where to continue at another server")
+            raise PromotionError(
+                "the relay replicates by binlog position, and without GTIDs it is unknown where "
+                "to continue on another server"
+            )
         self.group_name = self.sources["group_name"]
 
     def state(self) -> RelayState:
@@ -265,7 +268,12 @@ def wait_for_commit_safety_record(member: Member, channel: str) -> list[str]:
     try:
         Loop(member, API_REQUEST_SECONDS_MAX, lambda _: None).run(turn)
     except KingbusError:
-        return ["the relay has not seen yet that commits are safe: kingbus source status"]
+        return [
+            (
+                "the relay has not seen yet that commits are safe with the new source's semi-sync; "
+                "check with: kingbus source status"
+            )
+        ]
     return []
 
 

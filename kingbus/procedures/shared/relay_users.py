@@ -50,7 +50,8 @@ def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData
     if free := [name for name in names if name not in taken]:
         return free[0]
     raise KingbusError(
-        f"the relay's users {' and '.join(names)} exist already, and serve another purpose",
+        f"no replication user can be created: the relay's users {' and '.join(names)} exist "
+        "already, and serve another purpose",
         hint=REPLICA_USER_OPTION_HINT,
     )
 

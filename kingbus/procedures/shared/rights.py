@@ -16,7 +16,7 @@ from kingbus.servers.privileges import (
 )
 
 _GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeNeed(
-    purpose="hold up the writes of administrators",
+    purpose="block the writes of administrators, which read_only allows on MariaDB",
     mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
 )
 
@@ -31,7 +31,8 @@ FENCE: Final[PrivilegeNeeds] = (
 INSTALL_PLUGIN_PRIVILEGES: Final = INSTALL_PLUGIN
 KILL_SESSIONS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")
+        purpose="kill sessions that block switching on read_only",
+        mysql=("PROCESS", "CONNECTION_ADMIN"),
     ),
     PrivilegeNeed(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
 )
@@ -40,7 +41,7 @@ promotion waits for the sessions to end.
 """
 KILL_COMMITS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="end the commits that wait",
+        purpose="kill the sessions of the commits that wait for semi-sync",
         both=("PROCESS",),
         mysql=("CONNECTION_ADMIN",),
         mariadb=("CONNECTION ADMIN",),

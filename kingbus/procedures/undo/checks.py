@@ -86,20 +86,24 @@ class Checks:
         for work, found in zip(self._plan.tables, report.tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
                 yield (
-                    f"deleted rows of {found.table} come back although other rows had their keys "
-                    f"meanwhile, such as {escape_and_truncate(key, 100)}"
+                    f"the undo restores deleted rows of {found.table} although other rows had "
+                    f"their keys after the deletion, such as {escape_and_truncate(key, 100)}"
                 )
         if report.differing and report.planned and self._plan.triggers_may_write_rows:
             yield (
-                "some rows are skipped, but rows that triggers maintain, such as sums, are "
-                "fully restored if they have not changed since"
+                "the undo skips some rows, but rows that triggers maintain, such as sums, are "
+                "fully restored if they have not changed since; they may then not match the "
+                "skipped rows"
             )
         if (
             self._plan.is_first
             and not report.planned
             and any(table.undone for table in report.tables)
         ):
-            yield "the log shows no undo, so other changes gave rows their former values"
+            yield (
+                "the rows already have their former values, but the binlog shows no undo of "
+                "these transactions, so other changes restored those values"
+            )
 
     def _skipped_check_warnings(self) -> Iterator[str]:
         """Yield a warning for each safety check that the undo could not make, either because
@@ -107,8 +111,9 @@ class Checks:
         """
         if hazards.VALUES_ONLY_OPTION in self._options.accepted:
             yield (
-                "later changes were not followed, so a row may be a new one with the same key and "
-                "values; a dry run without --values-only names such rows"
+                "later changes were not followed in the binlog, so the undo may change a newer "
+                "row that has the same key and values; a dry run without --values-only lists "
+                "such rows"
             )
         assert self._plan.catalogue is not None
         if not self._plan.catalogue.grants.allow("SELECT") and any(
@@ -117,8 +122,8 @@ class Checks:
             for work in self._plan.tables
         ):
             yield (
-                "foreign keys of tables that this user cannot see are not checked; a dry run with "
-                "SELECT ON *.* checks them"
+                "the undo cannot check the foreign keys of tables that this database user cannot "
+                "see; to check them, make a dry run as a user with SELECT ON *.*"
             )
 
     def judge(self) -> None:
@@ -141,7 +146,11 @@ class Checks:
                 {tie for work in self._plan.tables for tie in work.foreign_key_skip_reasons}
             ):
                 text += f", counting those that {' or '.join(ties)}"
-            against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
+            against.append(
+                hazards.Hazard(
+                    text, "--skip-changed", "skips the changed rows and undoes the other rows"
+                )
+            )
             if any(work.has_hidden_changes for work in self._plan.tables):
                 against.append(hazards.REWRITTEN_ROWS_HAZARD)
         _refuse_if_hazardous(against)
@@ -151,13 +160,13 @@ class Checks:
         table = work.shape.table
         if INSERT in work.planned:
             raise RefusedError(
-                f"rows of {table} would be there twice: triggers make them anew, "
-                "with other keys or values"
+                f"rows of {table} would be there twice after the undo: it restores them, and "
+                "triggers insert them again with other keys or values"
             )
         self._report.warnings.append(
-            f"triggers add {format_row_count(count)} to {table}, "
-            "and the mistake's are removed there: "
-            "check any totals that are computed from this table"
+            f"during the undo, triggers add {format_row_count(count)} to {table}, while the rows "
+            "that the mistake added there are removed: check any totals that are computed from "
+            "this table"
         )
 
     def check_hazards_accepted(self) -> None:
@@ -171,7 +180,10 @@ class Checks:
         _refuse_if_hazardous([hazard for hazard in found if hazard.option not in options.accepted])
         texts = [hazard.text for hazard in found]
         if doubt := self.describe_rollback_risk():
-            texts.append(f"what triggers write may stay even if the undo is refused: {doubt}")
+            texts.append(
+                "rows that triggers write may not be rolled back, even if the undo is refused: "
+                f"{doubt}"
+            )
         warnings += [text for text in texts if text not in warnings]
 
     def describe_rollback_risk(self) -> str:
@@ -193,9 +205,11 @@ class Checks:
         for work, found in zip(self._plan.tables, self._report.tables, strict=True):
             if found.undone or found.changed:
                 raise RefusedError(
-                    f"rows of {found.table} are not as these transactions left them"
+                    f"rows of {found.table} are not as these transactions left them, so the "
+                    "transactions cannot be undone exactly"
                     if work.shape.key
-                    else f"{found.table} has no usable key, and some of these rows equal others"
+                    else f"{found.table} has no usable key, and some of the rows to undo equal "
+                    "others in that table, so they cannot be told apart"
                 )
 
 

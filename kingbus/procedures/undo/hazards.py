@@ -29,9 +29,10 @@ class Hazard:
 
 
 REWRITTEN_ROWS_HAZARD: Final = Hazard(
-    "for some of these rows, only the log shows the change",
+    "some of the changed rows look unchanged, and only the log shows that later transactions "
+    "wrote them",
     VALUES_ONLY_OPTION,
-    "undoes those that look unchanged",
+    "also undoes the rows whose current values look unchanged",
 )
 
 
@@ -41,7 +42,11 @@ def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
     """
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
-        yield Hazard(text, VALUES_ONLY_OPTION, "judges rows by their present values alone")
+        yield Hazard(
+            text,
+            VALUES_ONLY_OPTION,
+            "checks only the rows' current values, without looking for later changes in the binlog",
+        )
 
 
 def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
@@ -134,13 +139,17 @@ def dropped_key_hazards(
 
 def replaced_table_hazard(table: Table) -> Hazard:
     return _make_cascade_hazard(
-        f"{table} was replaced since, and its former foreign keys may have changed rows that are "
-        "not in the log"
+        f"{table} was replaced since the transactions to undo, and its former foreign keys may "
+        "have cascaded them to rows that are not in the log"
     )
 
 
 def _make_cascade_hazard(text: str) -> Hazard:
-    return Hazard(text, ACCEPT_CASCADES_OPTION, "undoes the logged rows only")
+    return Hazard(
+        text,
+        ACCEPT_CASCADES_OPTION,
+        "undoes only the row changes that are in the binlog, without those of cascades",
+    )
 
 
 def _find_cascading_foreign_keys(

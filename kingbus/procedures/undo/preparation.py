@@ -104,7 +104,7 @@ class Preparation:
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {escape_and_truncate(str(lacking), 200)}"
             report.warnings.append(
-                f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
+                f"{unseen}, so later DDL and changes of keys may have gone unnoticed by this undo"
             )
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
         others = executed.subtract(gtid_set_of_transactions(selected))
@@ -333,8 +333,8 @@ class Preparation:
         text = f"{table} was created or altered since, and the log does not show how"
         if is_log_whole and is_explained:
             self._report.warnings.append(
-                f"by its time, {text}: check that the columns in SHOW CREATE TABLE "
-                f"{quote_table_name(table)} are in their former order"
+                f"judging by the table's creation time, {text}: check that the columns in SHOW "
+                f"CREATE TABLE {quote_table_name(table)} are in their former order"
             )
         else:
             does = "goes on, if you know that its columns and their order are the same"
@@ -374,7 +374,7 @@ def _find_altered_parent_tables(
         point = mistake.uses[key.child].point
         name = timeline.former(key.parent, point)
         if name is None:
-            yield key.parent, "it was created since"
+            yield key.parent, "the table was created after the transactions to undo"
         elif doubts := timeline.course(name, point).doubts:
             yield key.parent, f"it {doubts[0]}"
 

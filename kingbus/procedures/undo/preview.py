@@ -80,9 +80,14 @@ class DryRunConstraintChecker:
         for table, work in self._works.items():
             shape = work.shape
             if names := dict.fromkeys(t.name for t in shape.triggers if t.kind in work.fired):
-                self.unchecked.append(f"what the triggers of {table} do: {', '.join(names)}")
+                self.unchecked.append(
+                    f"what the triggers of {table} do when the undo fires them: {', '.join(names)}"
+                )
             elif not shape.shows_triggers:
-                self.unchecked.append(f"what the triggers of {table} do, if it has any")
+                self.unchecked.append(
+                    f"what the triggers of {table} do, if it has any; this database user cannot "
+                    "see triggers"
+                )
             if work.planned.keys() & {INSERT, UPDATE}:
                 self._validate_restored_rows(work)
                 self.unchecked += [
@@ -90,7 +95,10 @@ class DryRunConstraintChecker:
                     for name in shape.computed_unique
                 ]
                 if shape.unique and not shape.key:
-                    self.unchecked.append(f"whether unique values of {table} are taken")
+                    self.unchecked.append(
+                        f"whether other rows of {table} already have the unique values of the "
+                        "restored rows"
+                    )
 
     def _validate_restored_rows(self, work: TableUndo) -> None:
         """Insert the restored rows into an empty copy of their table, so that the server validates
@@ -105,15 +113,17 @@ class DryRunConstraintChecker:
         # Report the constraints as unchecked if the server cannot create the temporary copy, as for
         # a table with partitions or a FULLTEXT index.
         except ServerRefusedError:
-            self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
+            self.unchecked.append(
+                f"whether the restored rows fit the constraints and partitions of {table}"
+            )
             return
         error = self._insert_rows_into_copy(work, copy)
         # Retry without the rows that applications wrote during the dry run. Each statement has its
         # own snapshot, so the conflicting rows may never have existed together.
         if error and (count := work.drop_rows_written_meanwhile()):
             self.unchecked.append(
-                f"the constraints of {table} for {format_row_count(count)} "
-                "written during the dry run"
+                f"the constraints of {table} for {format_row_count(count)} that other sessions "
+                "wrote during the dry run"
             )
             error = self._insert_rows_into_copy(work, copy)
         if error is None:
@@ -125,7 +135,9 @@ class DryRunConstraintChecker:
             for condition, given in self._read_check_constraints(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
         reason = reason.replace(name, table.name)
-        raise RefusedError(f"{table} would not take its former rows: {reason}") from error
+        raise RefusedError(
+            f"{table} would reject the rows that the undo restores: {reason}"
+        ) from error
 
     def _insert_rows_into_copy(self, work: TableUndo, copy: str) -> ServerRefusedError | None:
         try:
@@ -173,7 +185,10 @@ class DryRunConstraintChecker:
                     yield number
                 else:
                     self._record_violation(
-                        key.parent, row, f"is referred to by rows that stay: {key}"
+                        key.parent,
+                        row,
+                        "is referred to by rows that stay after the undo, which would "
+                        f"violate the foreign key: {key}",
                     )
 
     def _rows_without_parent(self, work: TableUndo) -> Iterator[int]:
@@ -197,7 +212,9 @@ class DryRunConstraintChecker:
                     yield number
                 else:
                     self._record_violation(
-                        key.child, row, f"would refer to a row that is gone: {key}"
+                        key.child,
+                        row,
+                        f"would refer to a row that is gone, if the undo restored it: {key}",
                     )
 
     def _read(self, work: TableUndo, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
@@ -208,7 +225,9 @@ class DryRunConstraintChecker:
         """
         for part in work.stage.split_by_row_ranges(query):
             if (rows := self._session.query_with_time_limit(part)) is None:
-                self.unchecked.append(f"{key}, whose rows take too long to count")
+                self.unchecked.append(
+                    f"{key}, whose child rows take too long to count in a dry run"
+                )
                 return
             yield from rows
 

@@ -19,12 +19,16 @@ SEE_TRIGGERS_PRIVILEGES: Final[PrivilegeNeeds] = (
 assumes that there may be triggers, and continues only with `--run-triggers`.
 """
 REPLICA_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = tuple(
-    replace(need, purpose="see whether it is a replica, if another server logged the mistake")
+    replace(
+        need,
+        purpose="check that the target is not a replica, if another server logged the "
+        "transactions to undo",
+    )
     for need in SEE_REPLICATION
 )
 SET_BINLOG_FORMAT_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
-        purpose="log rows although binlog_format is not ROW",
+        purpose="switch the undo's session to row logging if binlog_format is not ROW",
         mysql=("SESSION_VARIABLES_ADMIN",),
         mariadb=("BINLOG ADMIN",),
     ),

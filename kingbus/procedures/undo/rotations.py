@@ -34,8 +34,9 @@ def check_table_rotation(
         query = f"SELECT * FROM {quote_table_name(table)} LIMIT 10"
         if catalogue.is_readable(table) and session.ask(query):
             yield (
-                f"the rows are put back in {shape.table}, whose former name {step} gave to "
-                f"{table}; check that its rows were not copied there: {query}"
+                f"the undo's rows are put back in the renamed table {shape.table}, whose former "
+                f"name {step} gave to {table}; check that the rows were not copied to that new "
+                f"table: {query}"
             )
 
 

@@ -175,7 +175,10 @@ class Undo:
             if not preview.skip_foreign_key_conflicts():
                 break
         else:
-            raise RefusedError("a long chain of foreign keys leads to rows that have changed since")
+            raise RefusedError(
+                "cannot decide which rows to undo: a long chain of foreign keys leads to rows "
+                "that have changed since the selected transactions"
+            )
         preview.check()
         report.unchecked += preview.unchecked
         report.rows_to_lock = sum(
@@ -264,7 +267,10 @@ class Undo:
                 self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
             if self._session.ask(count_orphans(key))[0][0] > count:
-                raise RefusedError(f"triggers would leave rows without their parent: {key}")
+                raise RefusedError(
+                    "the triggers that the undo fires would leave child rows without their "
+                    f"parent: {key}"
+                )
 
     def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: Update) -> None:
         # Use the server's time zone, because a trigger may choose the row to write by a local date.

@@ -71,8 +71,10 @@ class ShadowTables:
         if len(left) == len(self._uses):
             shadow, table = left.popitem()
             raise RefusedError(
-                f"these transactions only fill {shadow} for an online schema change of {table}",
-                hint=f"name the transactions that have changed {table} itself",
+                f"the selected transactions only fill {shadow}, the temporary copy for an online "
+                f"schema change of {table}",
+                hint=f"name the transactions that have changed {table} itself, not its "
+                "temporary copy",
             )
         for shadow in left:
             del self._uses[shadow]
@@ -177,7 +179,8 @@ class ShadowTables:
             if name not in self._present and any(is_shadow_name(t, name) for t in self._present):
                 raise RefusedError(
                     f"an online schema change is replacing {name}",
-                    hint="repeat the command when its copy has been renamed or dropped",
+                    hint="repeat the command when the online schema change has renamed or "
+                    "dropped its copy of the table",
                 )
         for key in self._catalogue.foreign_keys if timeline.ddl else ():
             former = timeline.former(key.parent, timeline.start)
@@ -188,7 +191,8 @@ class ShadowTables:
                 raise RefusedError(
                     f"an online schema change has replaced {table}, but {key.child} still refers "
                     f"to {key.parent}",
-                    hint=f"repeat the command when its foreign key refers to {table}",
+                    hint=f"repeat the command when the foreign key of {key.child} refers to "
+                    f"{table} again",
                 )
 
     def _check_replacement_tables(self) -> None:
@@ -199,7 +203,8 @@ class ShadowTables:
             for name in set(use.names.values()) - {table}:
                 if self._may_be_trigger_copy(name, table):
                     raise RefusedError(
-                        f"{name} was replaced since by a table that may have been a copy of it"
+                        f"{name} was replaced since the transactions to undo by a table that an "
+                        "online schema change may have filled as its copy"
                     )
 
     def _may_be_trigger_copy(self, copy: Table, table: Table) -> bool:

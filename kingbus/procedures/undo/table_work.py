@@ -221,8 +221,9 @@ class TableUndo:
                 break
         else:
             raise RefusedError(
-                f"a long chain of rows of {self.shape.table} need each other's unique values, "
-                "and the first of these is taken"
+                f"cannot decide which rows to undo: a long chain of rows of {self.shape.table} "
+                "need each other's unique values, and another row has taken the first of these "
+                "values"
             )
         self.fired = set(self.planned)
         self._marked = {
@@ -271,28 +272,32 @@ class TableUndo:
         if not self.shape.key and self._marked:
             if self.planned or self._marked.keys() != {SkipReason.UNDONE}:
                 raise RefusedError(
-                    f"{table} has no usable key, and its rows are ambiguous: some have changed "
-                    "since, or equal others"
+                    f"{table} has no usable key, so the rows to undo cannot be identified: some "
+                    "have changed since, or equal others in the table"
                 )
             if UPDATE not in self.logged.use.kinds and not is_proven_undone:
                 raise RefusedError(
-                    f"{table} has no usable key, and its rows are ambiguous: it looks undone "
-                    "already, but equal rows or later changes would look the same"
+                    f"{table} has no usable key, so it is unclear whether its rows need an undo: "
+                    "they look undone already, but equal rows or later changes would look the "
+                    "same"
                 )
         if (
             self.logged.rows.is_entangled
             and self._session.ask(self.stage.splits_tied_rows_query())[0][0]
         ):
             raise RefusedError(
-                f"rows of {table} have taken each other's keys, and some have changed since"
+                f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
+                "some of them have changed since the selected transactions"
             )
         if self.logged.rows.is_entangled and self.logged.added:
             raise RefusedError(
-                f"rows of {table} have taken each other's keys, and columns were added since"
+                f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
+                "columns were added since the selected transactions"
             )
         if self.logged.rows.is_entangled and self._update_triggers_cascade():
             raise RefusedError(
-                f"rows of {table} have taken each other's keys, which a foreign key has passed on"
+                f"the undo cannot be exact: rows of {table} have taken each other's keys, and a "
+                "foreign key has cascaded those changes to child rows"
             )
         if UPDATE in self.planned and self.stage.moves(self.shape.key):
             self._check_copying_triggers()
@@ -320,8 +325,9 @@ class TableUndo:
         for parent in self.logged.parents:
             if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
                 raise RefusedError(
-                    f"rows of {self.shape.table} could get the wrong parent: keys of "
-                    f"{parent.key.parent} have passed to other rows, and some have changed since"
+                    f"restored rows of {self.shape.table} could get the wrong parent: keys of "
+                    f"{parent.key.parent} have passed to other rows, and the undo would skip some "
+                    "of those because they have changed since"
                 )
 
     def find_foreign_key_conflicts(self, mark: SkipReason) -> set[int]:
@@ -407,7 +413,8 @@ class TableUndo:
             count = self._session.run(self.stage.delete_rows(DELETE))
             if count > self.planned[DELETE]:
                 raise RefusedError(
-                    f"the undo would delete more rows of {self.shape.table} than were added"
+                    f"the undo would delete more rows of {self.shape.table} than were added by "
+                    "the selected transactions"
                 )
         if UPDATE in self.planned:
             self._update_restored_rows()
@@ -545,10 +552,21 @@ class TableUndo:
         checks = [(stage.select_wrong_row_sql(), f"would not have its former values{cause}")]
         if is_disturbed and DELETE in self.planned:
             checks.append(
-                (stage.select_undeleted_row_sql(), "would be put there again by a trigger")
+                (
+                    stage.select_undeleted_row_sql(),
+                    "would be deleted by the undo, but put there again by a trigger",
+                )
             )
         elif self.computes_local_times and DELETE in self.planned:
-            checks.append((stage.select_undeleted_row_sql(), "would not be removed"))
+            checks.append(
+                (
+                    stage.select_undeleted_row_sql(),
+                    (
+                        "would not be removed by the undo, although the selected transactions "
+                        "inserted it"
+                    ),
+                )
+            )
         self.verify_copied_values()
         checks += [
             (stage.select_first_orphan_sql(key), f"would refer to a row that is gone: {key}")

@@ -104,14 +104,16 @@ class Definition:
         match.
         """
         if self.kind != other.kind:
-            return f"its type is {self.kind} instead of {other.kind}"
+            return f"the table's type is {self.kind} instead of {other.kind}"
         for own, expected in zip_longest(self.columns, other.columns):
             if own is None or expected is None:
                 return (
-                    f"it has the extra column {own}" if own else f"it lacks the column {expected}"
+                    f"the verified server's table has the extra column {own}"
+                    if own
+                    else f"the verified server's table lacks the column {expected}"
                 )
             if own != expected:
-                return f"it has the column {own} instead of {expected}"
+                return f"the verified server's table has the column {own} instead of {expected}"
         return ""
 
 

@@ -129,7 +129,7 @@ class Verification:
             what = f"the same server as {other.address}" if self._options.against else "the source"
             hint = "name a replica; to list them: kingbus instance list"
             raise KingbusError(
-                f"{own.address} is {what}, so there is nothing to compare", hint=hint
+                f"{own.address} is {what}, so there is nothing to compare its data with", hint=hint
             )
         if own.dialect.flavor != other.dialect.flavor:
             raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
@@ -198,7 +198,12 @@ class Verification:
                 return
             total += sum(listing.rows for _, listing in due.values())
             self._bar(total=total)
-            verdicts |= {it: Verdict(str(it), NOT_COMPARED, "the run ended early") for it in due}
+            verdicts |= {
+                it: Verdict(
+                    str(it), NOT_COMPARED, "the run ended early, before this table was compared"
+                )
+                for it in due
+            }
             for table, (names, listing) in due.items():
                 self._bar(description=str(table))
                 verdict = TableComparison(pair, names, self._bar).run()
@@ -257,7 +262,10 @@ class Verification:
             each.verdict != NOT_COMPARED for each in report.tables
         )
         if not (difference or is_complete):
-            return "nothing was recorded, because not every table was compared"
+            return (
+                "nothing was recorded in the cluster about this server's data, because not every "
+                "table was compared"
+            )
         try:
             return self._member.api.put_instances_verification(
                 {

@@ -107,8 +107,14 @@ class TableComparison:
         if error.code != _QUERY_INTERRUPTED_ERROR_CODE:
             return str(error)
         if self._pair.sees_sessions:
-            return "reading it takes long and held up other sessions; a primary key would help"
-        return "reading it takes long, which is safe only for a user with the privilege PROCESS"
+            return (
+                "reading the table takes long and held up other sessions, so the query was "
+                "cancelled; a primary key would help"
+            )
+        return (
+            "reading the table takes long, and without the privilege PROCESS this user cannot "
+            "see whether that blocks other sessions"
+        )
 
     def _attempt_comparison(self) -> Verdict | None:
         verdict, (own, other) = self._verdict, self._read_stable_definitions()
@@ -118,11 +124,19 @@ class TableComparison:
             return Verdict(verdict.table, DIFFERENT, difference)
         self._engines = {own.engine, other.engine}
         if remote := self._engines & _REMOTE_ENGINES:
-            raise _UndecidedError(f"the engine {min(remote)} keeps its rows elsewhere")
+            raise _UndecidedError(
+                f"the storage engine {min(remote)} keeps the table's rows on another server or in "
+                "external files"
+            )
         if own.is_versioned_by_transaction:
-            raise _UndecidedError("it is versioned by transaction ids, which differ by server")
+            raise _UndecidedError(
+                "the table is system-versioned by transaction ids, which differ between servers"
+            )
         if len(own.columns) * ENCODED_COLUMN_BYTES_MAX > self._pair.packet_bytes:
-            raise _UndecidedError("max_allowed_packet is too small for this many columns")
+            raise _UndecidedError(
+                "max_allowed_packet is too small to compute a checksum over all columns of this "
+                "table"
+            )
         queries = ChecksumQueryBuilder(
             own, other, [server.dialect() for server in self._pair.servers]
         )
@@ -134,7 +148,7 @@ class TableComparison:
         if self._compare_chunks(queries):
             return verdict
         if self._read_definitions() != [own, other]:
-            raise ServerRefusedError("its definition keeps changing")
+            raise ServerRefusedError("the table's definition keeps changing during the comparison")
         reason = (
             "rows differ"
             if verdict.keys
@@ -159,7 +173,7 @@ class TableComparison:
             if agree or total >= SAMPLES_TO_PROVE_DIFFERENCE:
                 return found
             if found != last and time.monotonic() > deadline:
-                raise _UndecidedError("its definition keeps changing")
+                raise _UndecidedError("the table's definition keeps changing during the comparison")
             last = found
             _sleep_random_moment()
 
@@ -215,7 +229,9 @@ class TableComparison:
                 if not self._compare_rows(queries, some):
                     return False
             if max(map(len, listed)) >= _LISTED_ROWS_MAX:
-                raise ServerRefusedError("too many of its rows change at once")
+                raise ServerRefusedError(
+                    "too many of the table's rows change at once for the comparison to list them"
+                )
         return True
 
     def _settled(self, query: str) -> list[QueryResultRows]:
@@ -297,7 +313,10 @@ class TableComparison:
             query = queries.bucket_checksums_query(chunk)
             if is_small and (results := self._read_locked(query, waits=False)):
                 return not _find_differing_rows(results, 1)
-        raise _UndecidedError("it has no unique key, and statements keep changing its rows")
+        raise _UndecidedError(
+            "the table has no unique key, and writes that are logged as statements keep changing "
+            "its rows"
+        )
 
     def _collect_evidence(
         self,
@@ -331,7 +350,10 @@ class TableComparison:
                 fruitless > _SAMPLES_WITHOUT_PROGRESS_MAX
                 and time.monotonic() > advanced_at + _UNDECIDED_SECONDS_MAX
             ):
-                raise _UndecidedError("some rows change faster than the replica catches up")
+                raise _UndecidedError(
+                    "some rows change faster than the replica catches up, so they cannot be "
+                    "compared at a common GTID position"
+                )
             else:
                 _sleep_random_moment()
 

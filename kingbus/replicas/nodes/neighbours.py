@@ -196,7 +196,11 @@ class ReplicaLocations:
         except (KingbusError, ValueError, KeyError, TypeError, AttributeError) as error:
             # It is unknown whether the report arrived, so send the report again later.
             self._sent.pop(member, None)
-            _log.debug("a member does not report its replicas", member=f"{member:x}", why=error)
+            _log.debug(
+                "could not exchange the lists of attached replicas with another member",
+                member=f"{member:x}",
+                why=error,
+            )
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
         """Store another member's report of its replicas, and reply with this node's report."""
@@ -228,7 +232,12 @@ class ReplicaLocations:
             try:
                 await self._transport.call(member, DRAIN_RPC_METHOD, timeout=seconds)
             except KingbusError as error:
-                _log.info("a member keeps its replicas", member=f"{member:x}", why=str(error))
+                _log.info(
+                    "could not ask a member that is being removed to move its replicas to other "
+                    "nodes",
+                    member=f"{member:x}",
+                    why=str(error),
+                )
 
     async def handle_drain_call(self, _caller: int, _body: bytes) -> bytes:
         """Send the replicas away, because this member is about to be removed."""
@@ -242,7 +251,10 @@ class ReplicaLocations:
         give_up_at = trio.current_time() + LEAVE_SECONDS_MAX
         while self._has_movable_replicas(channels):
             if trio.current_time() > give_up_at:
-                _log.info("a listener closes with attached replicas that could use another node")
+                _log.info(
+                    "timed out waiting for replicas to move to other nodes, so the listener "
+                    "closes with attached replicas"
+                )
                 return
             await trio.sleep(LEAVE_POLL_SECONDS)
 

@@ -87,7 +87,9 @@ class AnswerCopy:
         with trio.move_on_after(_UNREAD_ANSWER_SECONDS_MAX) as limit:
             await self._client.send_all(block)
         if limit.cancelled_caught:
-            raise trio.BrokenResourceError("the client does not read")
+            raise trio.BrokenResourceError(
+                "timed out because the client does not read the result of its query"
+            )
         self._is_whole = seems_to_end_answer(block)
         if self.is_idle:
             self._rests()

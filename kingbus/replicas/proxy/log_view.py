@@ -87,7 +87,7 @@ class LogView:
         await self._source.connected()
         if (await self._source.served_names())(_SAMPLE_BINLOG_NAME) != _SAMPLE_BINLOG_NAME:
             raise not_supported_error(
-                "a binlog position in a variable or in EXECUTE, after a failover"
+                "a binlog position in a variable or in EXECUTE, after a failover of the source"
             )
 
     def rewritten(self, command: bytes, *, prepares: bool = False) -> bytes:

@@ -117,7 +117,9 @@ class PassThrough:
             sql = f"KILL {int.from_bytes(command[_STATEMENT_ID_SLICE], 'little')}"
             return await self._handle_query(sql, encode_query_command(sql))
         if code == Command.REFRESH and any(flags & _REFRESH_RESET_FLAGS for flags in command[1:2]):
-            raise not_supported_error("a command that resets the source's log, through a relay")
+            raise not_supported_error(
+                "resetting the source's log or replication with COM_REFRESH through a relay"
+            )
         return await self._forward_to_source(command) if code in _FORWARDED_COMMANDS else None
 
     def _use(self, database: str) -> None:
@@ -127,7 +129,9 @@ class PassThrough:
 
     async def _route_statement(self, sql: str) -> RoutedStatement:
         if self._session.is_filtered and may_show_events(sql):
-            raise table_filter_denied_error("A statement that could show events of the log")
+            raise table_filter_denied_error(
+                "A statement that could show binlog events of other tables"
+            )
         routed = route_of(sql, is_server=self._session.is_server, database=self._database)
         if routed.route is Route.SOURCE_NAMES:
             await self._view.require_source_names()
@@ -266,7 +270,9 @@ class PassThrough:
                 return await self._handle_query(sql, encode_query_command(sql))
             return await self._answer_from_relay(sql, routed, binary=True)
         if code == Command.STMT_FETCH:
-            raise not_supported_error("a cursor for a statement that the relay answers")
+            raise not_supported_error(
+                "fetching from a cursor for a prepared statement that the relay answers itself"
+            )
         await self._wait_for_source_answers()
         return self._protocol.send_ok()
 

@@ -128,9 +128,15 @@ class SourceAccess:
         """Log in to `server` with `account`. `seconds`, if not 0, replaces the usual time limit."""
         config = self._state().source_config
         if config is None or current_source_server(self._state()) != server:
-            raise source_unavailable_error(f"{server.address} is no longer the source")
+            raise source_unavailable_error(
+                f"{server.address} is no longer the source from which the relay replicates"
+            )
         if account.user == config.user:
-            raise source_login_refused_error(account.user, "it is the receiver's own account")
+            raise source_login_refused_error(
+                account.user,
+                "the relay replicates with this account, so it must not be used for forwarded "
+                "queries",
+            )
         seconds = seconds or self._login_seconds()
         try:
             with trio.move_on_after(seconds):
@@ -222,7 +228,8 @@ class SourceAccess:
                     await self.changed().wait()
             return self._shown_name
         raise source_unavailable_error(
-            f"the relay has not begun to pull from {server.address}, so it cannot name a position"
+            f"the relay has not begun to replicate from {server.address}, so it cannot name a "
+            "position in that server's binlog yet"
         )
 
     def _has_received_binlog_from(self, server: SourceServer) -> bool:
@@ -236,5 +243,6 @@ class SourceAccess:
 def _check_server_uuid(server: SourceServer, uuid: str) -> None:
     if uuid != server.uuid:
         raise SourceUnreachableError(
-            f"{server.address} answers as server {uuid}, and the source is {server.uuid}"
+            f"the server at {server.address} has the uuid {uuid}, but the relay's source has the "
+            f"uuid {server.uuid}"
         )

@@ -237,7 +237,7 @@ class SourceSession:
                 # own password change, which must not end the session.
                 self._session.check_login()
             if poll.poll(0):
-                raise trio.BrokenResourceError("the client has closed")
+                raise trio.BrokenResourceError("the client has closed its connection to the relay")
 
     async def _watch_for_frozen_source(self) -> None:
         """Watch for a source that has stopped answering.

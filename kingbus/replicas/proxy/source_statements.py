@@ -100,7 +100,8 @@ def rewritten(
     edits = list(islice(found, _STATEMENT_EDITS_MAX + 1))
     if len(edits) > _STATEMENT_EDITS_MAX:
         raise work_limit_exceeded_error(
-            "uses of the relay's values in a statement", _STATEMENT_EDITS_MAX
+            "references to the relay's binlog variables or file names in one statement",
+            _STATEMENT_EDITS_MAX,
         )
     parts: list[str] = []
     done = 0

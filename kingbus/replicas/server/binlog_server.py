@@ -220,7 +220,11 @@ class BinlogServer:
             with trio.move_on_after(STARTUP_WAIT_SECONDS_MAX):
                 await self._begun.wait()
             if self._nursery is None:
-                raise ListenError(f"not listening on {address} yet", hint="repeating is safe")
+                raise ListenError(
+                    f"not listening on {address} yet, because this channel's binlog server is "
+                    "still starting",
+                    hint="repeating is safe",
+                )
             if self._address is not None and address == self._address:
                 return self._address
             listeners = await open_listeners(address)

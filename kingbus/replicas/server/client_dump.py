@@ -131,7 +131,9 @@ class ClientDump:
                     pass
                 except Exception:  # noqa: BLE001 - the replica is told, the others are not touched
                     _log.exception("a dump failed", thread_id=self._connection.thread_id)
-                    failure = internal_error("the dump failed; the relay's log says why")
+                    failure = internal_error(
+                        "the binlog dump failed with an internal error; the relay's log says why"
+                    )
                 nursery.cancel_scope.cancel()
         if dump.replaced:
             at, request = dump.progress, dump.request

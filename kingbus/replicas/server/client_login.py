@@ -144,7 +144,8 @@ class ClientLogin:
                     "a client's certificate was refused",
                     host=self._connection.host,
                     reason=error.__cause__.verify_message,
-                    hint="`kingbus ca issue` makes a new one, unless tls.server.ca names others",
+                    hint="issue a new client certificate with `kingbus ca issue`, or from "
+                    "your own CA if tls.server.ca is set",
                 )
             elif isinstance(error.__cause__, ssl.SSLError):
                 _log.info(

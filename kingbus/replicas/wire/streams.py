@@ -229,7 +229,9 @@ class SendingSink:
             self.is_broken = False
         self._sending = None
         if self.is_broken:
-            raise trio.BrokenResourceError("the client did not receive the buffer in time")
+            raise trio.BrokenResourceError(
+                "timed out sending binlog events, because the client does not read them"
+            )
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def hurry(self) -> None:
@@ -265,7 +267,9 @@ class _FileSender:
 
     def _record_bytes_sent(self, count: int) -> None:
         if not count:
-            raise StorageError("a segment ends where packets should be")
+            raise StorageError(
+                "a Raft log segment file is truncated: it ends where packets should be"
+            )
         self.has_begun = True
         self._offset += count
         self._left -= count
@@ -304,7 +308,9 @@ class _BufferedFileSender(_FileSender):
                 self._count = read_from_page_cache(self._file, room, self._offset)
         except OSError as error:
             if may_block:
-                raise StorageError(f"cannot read packets of a segment: {error}") from error
+                raise StorageError(
+                    f"cannot read binlog packets from a Raft log segment file: {error}"
+                ) from error
             # The non-blocking read failed, perhaps because the file system does not support such
             # reads. The caller then repeats the read in a thread, where a real error is raised.
             return False
@@ -373,7 +379,9 @@ class _SendfileSender(_FileSender):
                     f"the system does not send this file to a socket: {error}"
                 ) from error
             if error.errno == errno.EIO:
-                raise StorageError(f"cannot read packets of a segment: {error}") from error
+                raise StorageError(
+                    f"cannot read binlog packets from a Raft log segment file: {error}"
+                ) from error
             raise trio.BrokenResourceError(f"socket connection broken: {error}") from error
         return False
 

@@ -67,13 +67,14 @@ def check_password_may_be_sent(
         return
     if not is_trusted:
         raise PasswordWithheldError(
-            "the server asks for the password itself, and its certificate is not verified",
-            hint="If you know whose address it is, repeat the "
-            f"command with {SEND_PASSWORD_OPTION}.",
+            "the server asks for the actual password instead of a challenge response, and its "
+            "TLS certificate is not verified",
+            hint="If you trust the server at this address, repeat the command with "
+            f"{SEND_PASSWORD_OPTION}.",
         )
     if demand is PasswordDemand.CLEAR_TEXT and not is_encrypted and tls_mode != "disabled":
         raise SourceRefusedError(
             "the server asks for the password in clear text, and the connection is not encrypted",
-            hint="Enable TLS there. With `mode: disabled` of the TLS to a source, the password"
-            " is sent anyway.",
+            hint="Enable TLS on that server. To send the password unencrypted anyway, set "
+            "`tls.source.mode` to `disabled`.",
         )

@@ -108,7 +108,8 @@ def translate_pymysql_error(address: str, error: pymysql.err.MySQLError) -> Serv
         return _certificate_refused_error(address, cause.reason or "")
     if isinstance(cause, TimeoutError):
         return SourceUnreachableError(
-            f"{address}: no answer in time", hint="If that is normal, set source.connect-timeout."
+            f"{address}: no answer in time from the database server",
+            hint="If this server is normally that slow, raise source.connect-timeout.",
         )
     is_trouble = code in TEMPORARY_ERROR_CODES or 2000 <= code < 3000 or code == 0
     if is_trouble and code not in _PERMANENT_CLIENT_ERROR_CODES:
@@ -135,7 +136,8 @@ def _translate_tls_error(address: str, error: ssl.SSLError) -> ServerError:
     if isinstance(error, ssl.SSLCertVerificationError):
         return SourceRefusedError(
             f"{address}: certificate verify failed: {error.verify_message}",
-            hint="Name the authority that signed it as `ca` of the TLS towards the source.",
+            hint="Set `tls.source.ca` to the certificate of the authority that signed the "
+            "source's certificate.",
         )
     if isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError)):
         return SourceUnreachableError(f"{address}: connection lost in the TLS handshake")
@@ -158,7 +160,8 @@ def _translate_tls_error(address: str, error: ssl.SSLError) -> ServerError:
 def _certificate_refused_error(address: str, reason: str) -> ServerError:
     return SourceRefusedError(
         f"{address}: the source refuses this client's certificate ({reason})",
-        hint="Set `cert` and `key` of the TLS to the source.",
+        hint="Set `tls.source.cert` and `tls.source.key` to a client certificate that the "
+        "source accepts.",
     )
 
 

@@ -53,7 +53,10 @@ def compute_parsec_response(password: bytes, salt: bytes, *, theirs: bytes, own:
     The first two bytes of `salt` give the method, and how often its 1024 rounds are doubled.
     """
     if len(salt) <= 2 or salt[0] != _PBKDF2_METHOD_BYTE or salt[1] > _PBKDF2_DOUBLINGS_MAX:
-        raise SourceRefusedError(f"the source's login plugin {PLUGIN} asks for an unknown method")
+        raise SourceRefusedError(
+            f"the source's authentication plugin {PLUGIN} asks for an unknown method of key "
+            "derivation"
+        )
     rounds = _PBKDF2_ROUNDS_MIN << salt[1]
     key = hashlib.pbkdf2_hmac("sha512", password, salt[2:], rounds, dklen=DERIVED_KEY_BYTES)
     return own + Ed25519PrivateKey.from_private_bytes(key).sign(theirs + own)

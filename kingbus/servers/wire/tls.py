@@ -74,7 +74,9 @@ class SourceTlsContextCache:
         try:
             return self._load_or_refresh_files(tls).value.context
         except CertificateError as error:
-            raise SourceUnfitError(f"TLS towards the source: {error}") from None
+            raise SourceUnfitError(
+                f"cannot load the files for TLS towards the source: {error}"
+            ) from None
 
     def refresh(self, in_use: Iterable[TlsOptions]) -> None:
         """Reload the TLS certificate files of all configured sources if they have changed, and
@@ -91,7 +93,10 @@ class SourceTlsContextCache:
                 self._problems.pop(key, None)
             except CertificateError as error:
                 if self._problems.get(key) != str(error):
-                    _log.error("TLS towards the source is not possible here", reason=str(error))
+                    _log.error(
+                        "this node cannot load the certificate files for TLS to the source",
+                        reason=str(error),
+                    )
                 self._problems[key] = str(error)
         with self._lock:
             for key in (self._kept.keys() | self._problems.keys()) - keys:

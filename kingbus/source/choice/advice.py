@@ -141,14 +141,17 @@ def _binlog_hint(info: SourceInfo, survey: SourceSurvey) -> str:
     """
     if "aurora_version" in survey.variables:
         return (
-            f"{_set_variable_hint(info, survey, 'binlog_format', 'ROW')} "
-            "Reboot it, and name the writer."
+            f"{_set_variable_hint(info, survey, 'binlog_format', 'ROW')} Reboot the Aurora "
+            "cluster, and use its writer endpoint as the source."
         )
     if survey.is_rds:
-        return "Switch its automated backups on: a backup retention period above 0."
+        return (
+            "Switch on automated backups for the RDS instance, with a backup retention period "
+            "above 0."
+        )
     if "-google" in info.version:
         return "gcloud sql instances patch NAME --enable-bin-log"
-    return "Set log_bin in its configuration file and restart it."
+    return "Set log_bin in the source's configuration file, and restart the source."
 
 
 def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
@@ -179,7 +182,8 @@ def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
         name="gtid_strict_mode",
         value=value,
         verdict=WARNING,
-        problem="a write at a replica may reuse a sequence number, and strict replicas stop at it",
+        problem="a write at a replica may reuse a GTID sequence number, and replicas with "
+        "gtid_strict_mode=ON stop at that transaction",
         hint=_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
         wanted=_my_cnf_options_unless_managed(info, survey, gtid_strict_mode="ON"),
     )
@@ -190,7 +194,9 @@ def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Che
     value = str(info.server_id)
     if info.server_id == 0:
         return Check(
-            name="server_id", value=value, hint="Set server_id in its configuration; restart it."
+            name="server_id",
+            value=value,
+            hint="Set server_id in the source's configuration file, and restart the source.",
         )
     if info.server_id == own_id:
         return Check(name="server_id", value=value, hint="Choose another --server-id.")
@@ -199,8 +205,8 @@ def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Che
             name="server_id",
             value=value,
             verdict=WARNING,
-            problem=f"its replica at {other} has the relay's server id {own_id} already",
-            hint="Unless that is this relay, choose another --server-id.",
+            problem=f"the source's replica at {other} already uses the relay's server id {own_id}",
+            hint="Unless that replica is this relay itself, choose another --server-id.",
         )
     if own_id and survey.replicas is None:
         right = "REPLICATION MASTER ADMIN" if info.flavor == MARIADB else "REPLICATION SLAVE"
@@ -208,7 +214,8 @@ def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Che
             name="server_id",
             value=value,
             verdict=UNKNOWN,
-            problem=f"this user may not see whether a replica has the relay's server id {own_id}",
+            problem="this user may not list the source's replicas, to check whether one has "
+            f"the relay's server id {own_id}",
             hint=_grant_hint(right),
         )
     return Check(name="server_id", value=value)
@@ -225,15 +232,17 @@ def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
             name=name,
             value="stopped",
             verdict=WARNING,
-            problem=f"{OUTSIDE_GROUP_REASON}: the other members never get them",
-            hint="START GROUP_REPLICATION, unless it has left the group.",
+            problem=f"{OUTSIDE_GROUP_REASON}: the other group members never get those transactions",
+            hint="Run START GROUP_REPLICATION on the server, unless it has left the group on "
+            "purpose.",
         )
     elif info.group is None and survey.variables.get("group_replication_group_name"):
         yield Check(
             name=name,
             value="unknown",
             verdict=WARNING,
-            problem="this user may not see the group's members, so the relay cannot follow them",
+            problem="this user may not see the replication group's members, so the relay "
+            "cannot follow them when the source fails",
             hint="GRANT SELECT ON performance_schema.replication_group_members TO this user",
         )
 
@@ -258,7 +267,7 @@ def _check_log_replica_updates(info: SourceInfo, survey: SourceSurvey) -> Iterat
         value=value,
         verdict=WARNING,
         problem="; ".join(problems),
-        hint=f"Set {name} = ON in its configuration and restart it.",
+        hint=f"Set {name} = ON in the source's configuration file, and restart the source.",
         wanted=_my_cnf_options_unless_managed(info, survey, **{name: "ON"}),
     )
 
@@ -287,7 +296,8 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[C
             name="binlog_filters",
             value="",
             verdict=UNKNOWN,
-            problem="this user may not see whether binlog_do_db or binlog_ignore_db is set",
+            problem="this user lacks the privilege to see whether the source has "
+            "binlog_do_db or binlog_ignore_db set",
             hint=_grant_hint("BINLOG MONITOR" if info.flavor == MARIADB else "REPLICATION CLIENT"),
         )
         return
@@ -296,8 +306,9 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[C
             name=name,
             value=databases,
             verdict=WARNING,
-            problem="changes of some databases are not in its binary log: replicas never get them",
-            hint=f"Remove {name} from its configuration and restart it.",
+            problem="changes of some databases are not in the source's binary log, so "
+            "replicas never get them",
+            hint=f"Remove {name} from the source's configuration file, and restart the source.",
         )
 
 
@@ -326,8 +337,9 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
             name=name,
             value="unknown",
             verdict=WARNING,
-            problem="this user may not see how long RDS keeps binary logs",
-            hint="Query it as the administrator: CALL mysql.rds_show_configuration",
+            problem="this user lacks the privilege to see how long Amazon RDS keeps binary logs",
+            hint="Query the binlog retention as the RDS administrator: CALL "
+            "mysql.rds_show_configuration",
         )
     variables = survey.variables
     seconds = expiry.binlog_retention_seconds(info.version, variables, survey.rds_retention)
@@ -366,7 +378,8 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
         name=name,
         value=_format_duration(seconds),
         verdict=WARNING,
-        problem="a longer interruption causes a gap: the source purges the missing files",
+        problem="if the relay is disconnected for longer than this, the source purges binlog "
+        "files that the relay still needs",
         hint=hint,
         wanted=wanted,
     )
@@ -441,7 +454,8 @@ def _check_clock_skew(info: SourceInfo, clock: float) -> Check:
         name="clock",
         value=value,
         verdict=WARNING,
-        problem=f"its clock is {abs(difference):.0f} s {way} this machine's, and lags are wrong",
+        problem=f"the source's time is off: its clock is {abs(difference):.0f} s {way} this "
+        "machine's, so the reported replication lag is wrong",
         hint="Synchronise both with a time server.",
     )
 
@@ -467,7 +481,7 @@ def _check_variable(
 
 
 def _grant_hint(privilege: str) -> str:
-    return f"Check as an administrator, or GRANT {privilege} ON *.* TO this user"
+    return f"Repeat the check as an administrator, or GRANT {privilege} ON *.* TO this user"
 
 
 def _set_variable_hint(info: SourceInfo, survey: SourceSurvey, name: str, value: str) -> str:

@@ -98,9 +98,13 @@ def slow_login_hint(seconds: float) -> str:
     `login_timeout_seconds`.
     """
     if seconds >= SLOW_LOGIN_SECONDS_MAX:
-        return "This command cannot wait longer. If its logins take long, check its DNS look-ups."
+        return (
+            "This command cannot wait longer. If logins at that server are slow, check the "
+            "server's DNS look-ups."
+        )
     return (
-        f"If its logins are only slow, set source.connect-timeout to {SLOW_LOGIN_SECONDS_MAX:.0f}s."
+        "If the server is up but its logins are slow, set source.connect-timeout to "
+        f"{SLOW_LOGIN_SECONDS_MAX:.0f}s."
     )
 
 
@@ -143,12 +147,15 @@ def compared(examined: ExaminationResult) -> Judgement:
     if decision.code not in {Code.LAGGING, Code.STRAY}:
         return found
     if report.is_attached:
-        return replace(found, reason="it replicates from the relay")
+        return replace(found, reason="the server is catching up: it replicates from the relay")
     if info.is_galera or (info.group is not None and info.group.role):
-        return replace(found, reason="it lags behind its replication group")
+        return replace(found, reason="the server lags behind its replication group")
     if missing.meets(known.purged):
-        return replace(found, reason="it does not replicate from the relay")
-    return replace(found, reason="it does not replicate from the relay, which has what it lacks")
+        return replace(found, reason="the server does not replicate from the relay")
+    return replace(
+        found,
+        reason="the server does not replicate from the relay, which has the missing transactions",
+    )
 
 
 def unnamed(address: str) -> Judgement:
@@ -159,7 +166,8 @@ def unnamed(address: str) -> Judgement:
         address=address,
         verdict="unchecked",
         code=UNVERIFIED_ADDRESS_CODE,
-        reason="a replica has registered this address; nobody has logged in there",
+        reason="only a replica has reported this address; kingbus has not logged in there to "
+        "check the server",
         is_replica=True,
     )
 
@@ -173,7 +181,11 @@ def add_command_hint(found: Judgement, channel: str) -> Judgement:
     try:
         check_host(Address.parse(found.address).host)
     except ValueError:
-        return replace(found, hint="no host can have this name: correct report_host at the replica")
+        return replace(
+            found,
+            hint="the reported address is invalid, as no host can have this name: correct "
+            "report_host at the replica",
+        )
     words = [
         "--to",
         found.address,
@@ -181,7 +193,9 @@ def add_command_hint(found: Judgement, channel: str) -> Judgement:
         *(["--channel", channel] if channel else []),
     ]
     command = f"kingbus source candidates {quote_shell_words(words)}"
-    return replace(found, hint=f"if it may have the source's password: {command}")
+    return replace(
+        found, hint=f"if you trust this server with the source's password, check it with: {command}"
+    )
 
 
 class Candidates:
@@ -250,13 +264,13 @@ class Candidates:
             refusal = SourceCheckError(first.decision.text, hint=first.decision.hint)
             raise refusal from first.report.failure
         if is_stored:
-            _log.warning("the source is not checked: it has not answered yet")
+            _log.warning("accepting the source without a check, because it has not answered yet")
             return placeholder_source_info(chosen)
         raise SourceCheckError(
             f"{chosen}: no answer within {CHECK_SECONDS_MAX:.0f} s",
             hint=(
-                "If its logins take long, store it first; then the receiver waits for it: "
-                "kingbus source set, then kingbus source start."
+                "If the server is only slow to log in, store it as the source first; replication "
+                "then waits longer for it: kingbus source set, then kingbus source start."
             ),
         )
 

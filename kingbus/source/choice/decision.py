@@ -303,7 +303,9 @@ class Rule(NamedTuple):
 _ATTACH_REPLICA_COMMAND: Final = "kingbus replica sql --user USER"
 _UNREACHABLE_DECISION_ROW: Final = Row(Code.UNREACHABLE, "wait", "does not answer")
 _REFUSED_DECISION_ROW: Final = Row(
-    Code.REFUSED, "stop", "refuses the login or the privilege, or the configuration cannot work"
+    Code.REFUSED,
+    "stop",
+    "refuses the login or the replication privilege, or cannot work with the relay's configuration",
 )
 
 
@@ -329,7 +331,9 @@ def decide(known: StoredState, report: ServerReport, context: Context) -> Decisi
         if found is not None:
             problem = DIVERGENCE_PROBLEM_CODES.get(rule.code, "")
             return Decision(action=rule.action, code=rule.code, problem=problem, **found._asdict())
-    raise AssertionError("the last rule always applies")
+    raise AssertionError(
+        "no source decision rule matched, although the last rule must match every server"
+    )
 
 
 def list_blocking_settings(known: StoredState, info: SourceInfo) -> Iterator[tuple[str, str]]:
@@ -656,7 +660,7 @@ def _check_position_mode_server(case: _ServerCase) -> RuleResult | None:
     return RuleResult(
         f"{case.address} is not the server that the relay was pulling from; without GTIDs the "
         "relay cannot tell where to resume",
-        "Start again with an empty relay.",
+        "Start again with an empty relay, which holds no binlog files yet.",
     )
 
 
@@ -692,13 +696,13 @@ def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
         return RuleResult(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
             f"transactions that no replica gets: {case.sets.named(case.stranded)}",
-            f"Stop its writes at once: `{fence}`",
+            f"Stop the writes at that server at once: `{fence}`",
         )
     return RuleResult(
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
         f"transactions that no replica gets: {case.sets.named(case.stranded)}",
-        f"If it is the primary now: `{case.failover} --promote USER`. Otherwise stop its writes: "
-        f"`{fence}`. Or start the source's replication from it",
+        f"If that server is the primary now: `{case.failover} --promote USER`. Otherwise stop its "
+        f"writes: `{fence}`. Or make the current source replicate from that server",
     )
 
 
@@ -708,11 +712,10 @@ def _check_unreplicated_commits(case: _ServerCase) -> RuleResult | None:
     return RuleResult(
         f"{case.address}, a former source, has transactions that no replica has: "
         f"{case.sets.named(case.stranded)}",
-        "See them with `kingbus source rejoin "
-        f"{quote_shell_word(case.address)} --as USER`, and repeat "
-        "at the source what matters. Then add --rewind, or rebuild it "
-        f"(`{instance_seed_command(case.address)}`). Or "
-        f"stop watching it: `kingbus source forget {quote_shell_word(case.address)}`",
+        f"List these transactions with `kingbus source rejoin {quote_shell_word(case.address)} "
+        "--as USER`, and repeat the important ones at the source. Then run that command with "
+        f"--rewind, or rebuild the server (`{instance_seed_command(case.address)}`). Or stop "
+        f"monitoring the server: `kingbus source forget {quote_shell_word(case.address)}`",
     )
 
 
@@ -727,8 +730,8 @@ def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
     return RuleResult(
         f"{case.address} has replicated as user {user}, with --tables: its GTID set is complete, "
         "but it lacks the changes of all other tables",
-        f"Use another server, or rebuild it: `{instance_seed_command(case.address)}`. "
-        f"If it has a full copy by now: `kingbus source reseeded {quote_shell_word(key)}`",
+        f"Use another server, or rebuild this one: `{instance_seed_command(case.address)}`. If it "
+        f"has a full copy of the data by now: `kingbus source reseeded {quote_shell_word(key)}`",
     )
 
 
@@ -749,14 +752,16 @@ def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
     return RuleResult(
         f"{case.address} has transactions that the read-only source does not get: "
         f"{case.sets.named(extra)}",
-        f"Fail over to the server that wrote them, or to this one: `{case.failover}`",
+        "Fail over to the server that wrote these transactions, or to this server: "
+        f"`{case.failover}`",
     )
 
 
 def _check_replaced_source(case: _ServerCase) -> RuleResult | None:
     if case.needs_claim and not case.claim and case.retired is not None and not case.is_at_address:
         return RuleResult(
-            f"{case.address} was replaced as the source", f"To go back: {case.failover}"
+            f"{case.address} was replaced as the source by another server",
+            f"To go back: {case.failover}",
         )
     return None
 
@@ -767,7 +772,10 @@ def _check_unpromoted_standby(case: _ServerCase) -> RuleResult | None:
     if case.report.is_attached:
         return _ruling_for_replica(case)
     if case.is_promoted or case.is_equivalent_to_source:
-        return RuleResult(f"{case.address} is not written to, and the source is not lost")
+        return RuleResult(
+            f"{case.address} is not written to, and the source is not lost, so the relay does not "
+            "switch to this server"
+        )
     return RuleResult(f"{case.address} is a standby; it can be used once it is promoted")
 
 
@@ -833,8 +841,8 @@ def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
     return RuleResult(
         f"the relay has transactions that the source lacks: {case.lacks}",
-        f"{case.address} {way} Or see what they changed, and leave that on the replicas: "
-        f"`kingbus source give-up {case.lacks}`",
+        f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
+        f"on the replicas: `kingbus source give-up {case.lacks}`",
     )
 
 
@@ -861,16 +869,17 @@ def _catch_up_obstacle(case: _ServerCase) -> str:
     """
     if gone := case.lacks.intersect(case.known.purged):
         return (
-            f"The relay's log does not have {gone}. Unless the server gets these from another or "
-            "from the archive, rebuild it from a replica "
-            f"(`{instance_seed_command(case.address)}`), or choose another server "
-            "(`kingbus source candidates`)."
+            f"The relay's log does not have {gone}. Unless the server gets these transactions "
+            "from another server or from the archive, rebuild it from a replica "
+            f"(`{instance_seed_command(case.address)}`), or choose another server (`kingbus "
+            "source candidates`)."
         )
     had = case.known.executed.union(case.known.before_start).union(case.known.accepted)
     if more := case.sets.find_gtids_lost_by_catch_up(case.lacks, had):
         return (
-            f"It has others in their place, {case.sets.named(more)}, which no replica would get if "
-            "it took them now. Choose another server (`kingbus source candidates`)."
+            f"The server has other transactions in their place, {case.sets.named(more)}, which no "
+            "replica would get if the server applied the missing ones now. Choose another server "
+            "(`kingbus source candidates`)."
         )
     return ""
 
@@ -883,7 +892,11 @@ def _semi_sync_off_advice(case: _ServerCase) -> str:
     """
     is_hindered = case.known.config.semi_sync and not case.info.read_only
     off = f"kingbus source semi-sync off {quote_shell_word(case.address)} --as USER"
-    return f" Switch semi-sync off there until it has them: `{off}`." if is_hindered else ""
+    return (
+        f" Switch semi-sync off there until the server has the missing transactions: `{off}`."
+        if is_hindered
+        else ""
+    )
 
 
 def can_do_without_gtids(info: SourceInfo, gtids: GtidSet) -> bool:
@@ -902,7 +915,10 @@ def _check_comparison_pending(case: _ServerCase) -> RuleResult | None:
     is_shown = case.context.resumes and is_current_source(case.info, case.known.source)
     if not case.lost and (is_trusted or is_shown):
         return None
-    return RuleResult(f"{case.address} has not shown its last transactions yet")
+    return RuleResult(
+        f"{case.address} has not shown its last transactions yet, which must be compared with the "
+        "relay's"
+    )
 
 
 def _check_lost_transactions(case: _ServerCase) -> RuleResult | None:
@@ -924,10 +940,11 @@ def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
     if not case.proof.abandoned:
         return None
     return RuleResult(
-        f"{case.address} still has {case.proof.abandoned} as it was before the source lost it; the "
-        "replicas have another transaction under that GTID",
-        f"Rebuild it from one of them (`{instance_seed_command(case.address)}`), "
-        "or choose another server (`kingbus source candidates`)",
+        f"{case.address} still has transaction {case.proof.abandoned} as it was before the source "
+        "lost it; the replicas have another transaction under that GTID",
+        "This server's data differs from the replicas'. Rebuild it from one of them "
+        f"(`{instance_seed_command(case.address)}`), or choose another server (`kingbus source "
+        "candidates`)",
     )
 
 
@@ -955,9 +972,9 @@ def _check_comparison_refused(case: _ServerCase) -> RuleResult | None:
         return None
     return RuleResult(
         f"{case.address}: {case.proof.refusal}",
-        "Choose another server (`kingbus source candidates`). If you know that its data equals "
-        f"that of the replicas: `kingbus source failover --to {quote_shell_word(case.address)} "
-        "--accept-unproven`",
+        "Choose another server (`kingbus source candidates`). If you know that this server's "
+        "data equals that of the replicas: `kingbus source failover --to "
+        f"{quote_shell_word(case.address)} --accept-unproven`",
     )
 
 
@@ -992,7 +1009,8 @@ def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
         return RuleResult(text, f"Wait for them: {case.failover} --wait 120s. {lose}")
     return RuleResult(
         text,
-        f"Make it read-only and repeat, or have that done: {case.failover} --promote USER. {lose}",
+        "Make the old source read-only and repeat the failover, or let kingbus do both: "
+        f"{case.failover} --promote USER. {lose}",
     )
 
 
@@ -1010,10 +1028,9 @@ def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
             return RuleResult(
                 f"{other.address} has transactions of the old source that {case.address} and the "
                 f"relay lack: {left}",
-                "Take that server instead: "
-                f"kingbus source failover --to {quote_shell_word(other.address)} "
-                "--promote USER. To go "
-                f"on without them: {case.failover} --accept-loss",
+                "Fail over to that server instead: kingbus source failover --to "
+                f"{quote_shell_word(other.address)} --promote USER. To go on without those "
+                f"transactions: {case.failover} --accept-loss",
             )
     return None
 
@@ -1035,130 +1052,159 @@ SOURCE_DECISION_RULES: Final = (
         Code.UNFIT,
         "stop",
         _check_blocking_settings,
-        "has the wrong flavor, no binary log, no GTIDs, or the relay's own id",
+        "has the wrong flavor (MySQL or MariaDB), no binary log, no GTIDs, or the relay's own "
+        "server id or UUID",
     ),
     Rule(
         Code.CUT_OFF,
         "wait",
         _check_left_replication_group,
-        "is not part of its replication group or Galera cluster now",
+        "is currently not an active member of its replication group or Galera cluster",
     ),
     Rule(
         Code.OTHER_SERVER,
         "stop",
         _check_position_mode_server,
-        "is not the last source, and the relay goes by position",
+        "is not the relay's last source, and the relay replicates by position, without GTIDs",
     ),
     Rule(
         Code.LOOP,
         "wait",
         _check_replication_loop,
-        "is the source, and has become a replica of the relay",
+        "is the source, but now replicates from the relay, which would form a loop",
     ),
     Rule(
         Code.SECOND_WRITER,
         "stop",
         _check_second_writable_primary,
-        "is not the source, is writable, and has commits that the relay will not get",
+        "is not the source, but is writable and has committed transactions that the relay will "
+        "not get",
     ),
     Rule(
         Code.STRANDED,
         "stop",
         _check_unreplicated_commits,
-        "is retired and read-only, and has such transactions",
+        "is a read-only former source, and has transactions that the relay will not get",
     ),
     Rule(
         Code.FILTERED,
         "stop",
         _check_table_filtered_replica,
-        "has replicated as a user with `--tables`, and has not been declared reseeded",
+        "has replicated only some tables (`--tables`), and `kingbus source reseeded` has not "
+        "been run for it",
     ),
     Rule(
         Code.AHEAD,
         "stop",
         _check_ahead_of_source,
-        "receives transactions that the read-only source does not",
+        "receives transactions that the relay's read-only source does not receive",
     ),
-    Rule(Code.RETIRED, "wait", _check_replaced_source, "was replaced, and has no claim"),
+    Rule(
+        Code.RETIRED,
+        "wait",
+        _check_replaced_source,
+        "is a former source, and shows no sign of having been promoted again",
+    ),
     Rule(Code.STANDBY, "wait", _check_unpromoted_standby, "has no claim"),
     Rule(
         Code.ON_RECORD,
         "stop",
         _check_recorded_divergence,
-        "was found to have another history before",
+        "was found earlier to have transactions that diverge from the relay's",
     ),
-    Rule(Code.GAP, "stop", _check_purged_gtid_gap, "has purged what the relay lacks"),
-    Rule(Code.ERRANT, "stop", _check_errant_transactions, "is new, and has errant transactions"),
+    Rule(
+        Code.GAP,
+        "stop",
+        _check_purged_gtid_gap,
+        "has purged binlog files with transactions that the relay lacks",
+    ),
+    Rule(
+        Code.ERRANT,
+        "stop",
+        _check_errant_transactions,
+        "would become the new source, but has errant transactions",
+    ),
     Rule(
         Code.ELSEWHERE,
         "stop",
         _check_other_candidate_has_more,
-        "lacks transactions of a lost source that another stored candidate has",
+        "lacks transactions of the unreachable old source that another configured server has",
     ),
     Rule(
         Code.UNDRAINED,
         "wait",
         _check_old_source_has_more,
-        "would replace a source that answers, and has more or is still written to",
+        "would replace a running source that has unrelayed transactions or still takes writes",
     ),
     Rule(
         Code.STRAY,
         "stop",
         _check_unrecoverable_gtids,
-        "lacks transactions of the relay, and is promoted or already past them",
+        "lacks transactions that the relay has, and will not get them because it is promoted or "
+        "has skipped them",
     ),
     Rule(
         Code.LAGGING,
         "wait",
         _check_lagging_behind_relay,
-        "lacks transactions of the relay, and may yet get them",
+        "lacks transactions that the relay has, but may still catch up",
     ),
     Rule(
         Code.UNCOMPARED,
         "wait",
         _check_comparison_pending,
-        "has yet to show its last transactions; the relay asks for them",
+        "has not yet sent its last transactions for comparison with the relay's",
     ),
     Rule(
         Code.LOST,
         "stop",
         _check_lost_transactions,
-        "lacks transactions that it wrote itself, or has used their numbers",
+        "has lost transactions that it wrote itself, or has reused the GTID numbers of missing "
+        "ones",
     ),
     Rule(
         Code.DIFFERS,
         "stop",
         _check_reused_gtids,
-        "has other transactions, or empty ones, under GTIDs of the relay",
+        "has other transactions, or empty ones, under GTIDs that the relay has stored",
     ),
     Rule(
         Code.ABANDONED,
         "stop",
         _check_abandoned_transaction,
-        "has a transaction whose loss was accepted, where the replicas have another",
+        "still has a transaction that was accepted as lost, whose GTID the replicas have with "
+        "other content",
     ),
     Rule(
         Code.UNPROVEN,
         "stop",
         _check_comparison_refused,
-        "refuses to show a transaction that it has",
+        "refuses to send a transaction that must be compared with the relay's copy",
     ),
     Rule(
-        Code.PEER, "change", _make_takeover_rule(REASON_EQUIVALENT_PEER), "has the claim of a peer"
+        Code.PEER,
+        "change",
+        _make_takeover_rule(REASON_EQUIVALENT_PEER),
+        "is equivalent to the source, for example a member of the same replication group",
     ),
     Rule(
         Code.MOVED,
         "change",
         _make_takeover_rule(REASON_ADDRESS_MOVED),
-        "has the claim of the address",
+        "now answers at the source's address, in place of the previous server",
     ),
     Rule(
         Code.PROMOTED,
         "change",
         _make_takeover_rule(REASON_PROMOTED),
-        "has the claim of a promotion",
+        "has been promoted to primary in place of the source",
     ),
-    Rule(Code.FAILOVER, "change", _check_named_by_operator, "is named by an operator"),
+    Rule(
+        Code.FAILOVER,
+        "change",
+        _check_named_by_operator,
+        "is named by an operator as the failover target",
+    ),
     Rule(Code.SOURCE, "continue", _accept_current_source, "is the source"),
 )
 """The decision rules for a server that has answered, in the order in which they are tried."""

@@ -275,7 +275,11 @@ def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obs
         reason = f"{address} is another server now: {identity}, not {entry.identity}"
         yield Obstacle(Flaw.STRANGER, reason, adopt)
     if entry.is_wiped:
-        yield Obstacle(Flaw.INCOMPLETE, f"{address} has been wiped since it was recorded", adopt)
+        yield Obstacle(
+            Flaw.INCOMPLETE,
+            f"{address} has been wiped since it was recorded in the cluster, and may lack data",
+            adopt,
+        )
     if entry.doubt:
         yield describe_possible_row_loss(entry)
     if entry.held or entry.awaits_rejoin:
@@ -342,8 +346,8 @@ def unlogged(facts: Facts) -> Obstacle:
     return Obstacle(
         Flaw.UNLOGGED,
         f"{facts.address} has {facts.unlogged}=OFF, so its binary log lacks what it has applied",
-        f"promote another server, or restart it with {facts.unlogged}=ON and let it replicate a "
-        "new transaction",
+        f"promote another server, or restart this server with {facts.unlogged}=ON and let it "
+        "replicate a new transaction",
     )
 
 
@@ -359,7 +363,11 @@ def _list_missing_data_obstacles(
         reason = f"{address} has every GTID, but not every row: it replicates with {listed}"
         yield Obstacle(Flaw.FILTERS, reason, rebuild)
     if facts.loading:
-        yield Obstacle(Flaw.INCOMPLETE, f"at {address} {facts.loading}", "wait until that ends")
+        yield Obstacle(
+            Flaw.INCOMPLETE,
+            f"at {address} {facts.loading}",
+            "wait until the data import has finished",
+        )
     if facts.skips:
         listed = escape_and_truncate(", ".join(facts.skips), 300)
         reason = f"{address} may have skipped changes: it replicates with {listed}"
@@ -369,7 +377,8 @@ def _list_missing_data_obstacles(
             Flaw.LOG_FILTERS,
             f"{address} has {named(facts.binlog_filters)}, so replicas would never get some of "
             "its changes",
-            "promote another server, or remove that from its configuration and restart it",
+            "promote another server, or remove the binlog filter from this server's "
+            "configuration and restart it",
         )
 
 
@@ -382,10 +391,16 @@ def _list_replication_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) ->
             yield Obstacle(Flaw.DELAYED, f"{address} applies with a delay of {link.delay} s", hint)
     if facts.backup_lock:
         reason = f"a session at {address} holds a backup's lock: {facts.backup_lock}"
-        yield Obstacle(Flaw.LOCKED, reason, "promote another server, or end the backup")
+        yield Obstacle(
+            Flaw.LOCKED, reason, "promote another server, or end the backup that holds the lock"
+        )
     if facts.is_applier_blocked:
         reason = f"the applier of {address} waits for a lock of another session"
-        yield Obstacle(Flaw.BLOCKED, reason, "see SHOW PROCESSLIST there")
+        yield Obstacle(
+            Flaw.BLOCKED,
+            reason,
+            "run SHOW PROCESSLIST on that server to find the session that holds the lock",
+        )
     if not links:
         reason = f"{address} replicates neither from the relay nor from the source"
         yield Obstacle(Flaw.STOPPED, reason, instance_add_command(address))

@@ -71,9 +71,9 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     """
     if get_divergence_kind(differs) == Difference.WITHOUT_GTIDS:
         return (
-            "Its gtid_mode was not ON. Nothing is pulled from it until you decide. To go on, set "
-            "gtid_mode=ON there, purge its binary logs from before, rebuild every replica from it, "
-            "and: `kingbus source start`"
+            "The source's gtid_mode was not ON. Nothing is pulled from it until you decide. To "
+            "go on, set gtid_mode=ON there, purge its older binary logs, rebuild every replica "
+            "from it, and run: `kingbus source start`"
         )
     lost = decode_lost_gtids(differs) or "SET"
     other = (
@@ -86,13 +86,15 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     )
     if only_lacks_transactions(differs):
         return (
-            f"It took over without having received everything. {other} Or see what they changed, "
-            f"and leave that on the replicas: `kingbus source give-up {lost}`. {keep}"
+            "The server took over as the source without having received all transactions. "
+            f"{other} Or see what the missing transactions changed, and keep that only on the "
+            f"replicas: `kingbus source give-up {lost}`. {keep}"
         )
     return (
-        "An older copy of the source was put back, its binary log was reset, its end was lost, or "
-        f"it took over from another source without having received everything. {other} Or, once "
-        f"the source has restored all of it unchanged: `kingbus source start`. {keep}"
+        "An older copy of the source was put back, its binary log was reset or lost its end, or "
+        f"it took over from another source without having received all transactions. {other} Or, "
+        "once the source has restored what it lost, all of it unchanged: `kingbus source start`. "
+        f"{keep}"
     )
 
 

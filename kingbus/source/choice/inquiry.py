@@ -335,7 +335,10 @@ class Inquiry:
         try:
             return Secret(secret.open(config.password, SOURCE_PASSWORD_PURPOSE))
         except SecretError as error:
-            raise SourceUnfitError(f"the stored password cannot be read: {error}") from error
+            raise SourceUnfitError(
+                "the stored password cannot be read, so the relay cannot log in at the source: "
+                f"{error}"
+            ) from error
 
     # The following methods open connections to database servers, and query their identity and
     # settings.

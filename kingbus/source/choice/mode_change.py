@@ -45,7 +45,8 @@ async def check_switch_to_gtid_mode(
     if not is_current_source(info, state.source):
         raise SourceUnfitError(
             f"{info.address} is not the server that the relay was pulling from by position",
-            hint="change the mode first, and the source afterwards",
+            hint="switch the relay to GTID mode on its current source first, and change the "
+            "source afterwards",
         )
     name = state.files[-1].name
     base, _, number = name.rpartition(".")
@@ -53,8 +54,9 @@ async def check_switch_to_gtid_mode(
         f"{base}.{int(number) + 1:0{len(number)}}", FIRST_EVENT_POSITION
     ):
         raise SourceUnfitError(
-            f"the relay can change to GTIDs only in the source's newest file, but is in {name}",
-            hint=f"let it catch up first: {_RETURN_TO_POSITION_MODE_HINT}",
+            "the relay can change to GTIDs only in the source's newest file, but is still "
+            f"reading binlog file {name}",
+            hint=f"let the relay catch up by file position first: {_RETURN_TO_POSITION_MODE_HINT}",
         )
 
 
@@ -72,6 +74,7 @@ def settings_for_new_session(
     if lowest_version < GTID_MODE_CHANGE_VERSION:
         raise SourceUnfitError(
             "the relay can change to GTIDs only when all members are upgraded",
-            hint=f"until then: kingbus source stop, {_RETURN_TO_POSITION_MODE_HINT}",
+            hint="until the upgrade is complete, return to position mode: kingbus source "
+            f"stop, {_RETURN_TO_POSITION_MODE_HINT}",
         )
     return {GTIDS_BY_POSITION_KEY: str(state.executed)}

@@ -50,7 +50,9 @@ def explain_candidate_choice(
         reasons.append(f"{each.address} is not chosen: {why}")
     if rest := others[EXPLAINED_SERVERS_MAX:]:
         names = ", ".join(each.address for each in rest)
-        reasons.append(f"not chosen either, and ranked last ({len(rest)}): {names}")
+        reasons.append(
+            f"further servers that were not chosen either, and ranked last ({len(rest)}): {names}"
+        )
     return [escape_and_truncate(each, REASON_CHARACTERS_MAX) for each in reasons]
 
 
@@ -59,7 +61,7 @@ def _describe_replication_lag(found: Judgement) -> str:
         return "has caught up"
     if found.seconds_behind:
         return f"lags by {found.seconds_behind} s"
-    return "is not known to have caught up"
+    return "is not known to have caught up with the source"
 
 
 def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
@@ -70,7 +72,11 @@ def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mappin
         reason = other.reason.removeprefix(f"{other.address}: ") or f"it is {other.verdict}"
         if reason.startswith(f"{other.address} "):
             reason = "it" + reason.removeprefix(other.address)
-        return f"it cannot be asked: {reason}" if other.verdict == "unreachable" else reason
+        return (
+            f"it cannot be asked for its replication state: {reason}"
+            if other.verdict == "unreachable"
+            else reason
+        )
     if winner is None:
         return f"it is fit too, and {_describe_replication_lag(other)}"
     is_lagging = other.verdict == "behind" and (
@@ -85,5 +91,10 @@ def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mappin
     if is_newer:
         return f"its version {other.version} is newer than {winner.version} at {winner.address}"
     if other.missing > winner.missing and other.verdict == "behind":
-        return f"it lacked more transactions than {winner.address} at the last comparison"
-    return f"it is as fit as {winner.address}, but comes later in the list of candidates"
+        return (
+            f"it lacked more transactions than {winner.address} when both were last compared with "
+            "the relay"
+        )
+    return (
+        f"it is as fit as {winner.address} for promotion, but comes later in the list of candidates"
+    )

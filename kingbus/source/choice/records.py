@@ -182,7 +182,9 @@ class SourceRecords:
                 mark_servers_with_extra_rows(state.choice, proposed)
         await propose_and_apply(self._node, Command(source_choice=proposed))
         if self._relay.state.choice != proposed:
-            raise ChoiceChangedError("another source was chosen meanwhile")
+            raise ChoiceChangedError(
+                "the change of source was not stored, because another source was chosen meanwhile"
+            )
 
     @property
     def keeps_promotions(self) -> bool:

@@ -237,7 +237,9 @@ async def read_fetched_transaction(
     reader: SampleReader | None = None
     while (payload := await packets.next())[:1] == b"\0":
         if len(payload) <= HEADER_BYTES:
-            raise MalformedEventError(f"an event of {len(payload) - 1} bytes")
+            raise MalformedEventError(
+                f"an event of {len(payload) - 1} bytes, which is shorter than a binlog event header"
+            )
         event = payload[1:]
         if event[4] == EventType.FORMAT_DESCRIPTION:
             described = FormatDescription.decode(event)

@@ -141,7 +141,11 @@ class AddressMonitor:
 
     def _record_login_refusal(self, check: LoginCheck, error: SourceRefusedError) -> None:
         if check.refusal is None:
-            _log.warning("a server refuses new logins", address=self.address, reason=str(error))
+            _log.warning(
+                "a database server refuses the relay's new logins",
+                address=self.address,
+                reason=str(error),
+            )
         check.refused(error, trio.current_time())
 
     async def connection(

@@ -154,7 +154,7 @@ class GroupRoleFollower:
         if trio.current_time() < self._tries_at:
             if self._has_changed and not self.problem:
                 self.problem = _no_member_message(
-                    role, "the session with it failed; the log says why"
+                    role, "the replication session with it failed; the leader's log says why"
                 )
             return
         reasons = []

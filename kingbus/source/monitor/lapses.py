@@ -33,7 +33,7 @@ class UnacknowledgedCommits:
         count = self.commits or self.total
         what = f"{count} commit{'' if count == 1 else 's'} without a semi-sync acknowledgement"
         if self.commits is None:
-            return f"{self.address} has confirmed {what} since it started"
+            return f"source {self.address} has confirmed {what} since it started"
         return f"{self.address} confirmed {what} ({self.total} since it started)"
 
 
@@ -95,7 +95,7 @@ def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Prob
         subject=address,
         text=f"confirmed commits are not safe: the source has {last.clients} of the {last.needed} "
         "semi-sync replica(s) that it needs, and the relay does not acknowledge",
-        cause="its semi-sync replicas are down, or were moved under the relay",
+        cause="the source's semi-sync replicas are down, or now replicate from the relay",
         action=ENABLE_SEMI_SYNC_COMMAND
         if is_relay_enough
         else f"at the source: {last.wait_count_statement(last.clients + 1)}",

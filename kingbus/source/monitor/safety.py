@@ -116,7 +116,8 @@ def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
     ):
         return CommitSafety.of(choice)
     return CommitSafety(
-        unsafe="the receiver had stopped with an error, and commits did not wait for it"
+        unsafe="the receiver had stopped with an error, and the source's commits did not "
+        "wait for the relay"
     )
 
 
@@ -142,9 +143,9 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
     if choice.unsafe or blocks_commits_at_least(safe_semi_sync_settings(choice), unseen_seconds):
         return choice.unsafe
     if not config.started:
-        return "the receiver was stopped, and commits did not wait for it"
+        return "the receiver was stopped, and the source's commits did not wait for the relay"
     if safe_semi_sync_settings(choice) and unseen_seconds > CRASH_DETECTION_SECONDS:
-        return "it may have run without the relay for longer than its semi-sync waits"
+        return "the source may have run without the relay for longer than its semi-sync timeout"
     return ""
 
 
@@ -156,7 +157,7 @@ def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | N
     out.
     """
     if config is None or not config.started:
-        return "the receiver is stopped"
+        return "the receiver is stopped, so the relay does not replicate from the source"
     if not config.semi_sync:
         return f"without semi-sync a failover may lose commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
     if choice.unsafe:
@@ -165,7 +166,7 @@ def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | N
         return "the relay has not seen yet that confirmed commits are safe"
     if not blocks_commits_at_least(safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN):
         return (
-            "a source that is cut off would go on to confirm "
-            f"commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
+            "after its semi-sync timeout, a source that is cut off from the relay would go on "
+            f"confirming commits (`{ENABLE_SEMI_SYNC_COMMAND}`)"
         )
     return ""

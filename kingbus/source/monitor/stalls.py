@@ -86,23 +86,29 @@ def diagnose_waiting_commits(
             text = "it has semi-sync on, and the relay does not acknowledge"
             return problem(text, ENABLE_RELAY_ACKS_COMMAND)
         if last.needed == 1:
-            return problem("the relay attached before it had semi-sync", ENABLE_SEMI_SYNC_COMMAND)
+            return problem(
+                "the relay connected before semi-sync was enabled at the source",
+                ENABLE_SEMI_SYNC_COMMAND,
+            )
         return problem(
-            f"it needs {last.needed} acknowledgements, and has {last.clients} semi-sync replica(s)",
+            f"the source needs {last.needed} acknowledgements per commit, but has only "
+            f"{last.clients} semi-sync replica(s)",
             "start the source's other semi-sync replicas",
             "start the source's other semi-sync replicas, or lower "
-            f"{last.variable('wait_for_replica_count')} there, but not below 1",
+            f"{last.variable('wait_for_replica_count')} at the source, but not below 1",
         )
     if len(pulses) < POLL_HISTORY_LENGTH:
         return None
     if unsent and all(pulse.logging.contains(unsent) for pulse in pulses):
         return problem(
-            "it cannot write them to its binary log",
-            "free space on the disk of the source's binary log; its error log has the cause",
+            "the source cannot write these commits to its binary log",
+            "free space on the disk of the source's binary log; the source's error log has the "
+            "cause",
         )
     if are_commits_stuck(pulses) and states[-1].holds_commits:
         return problem(
-            "no commit has been acknowledged for seconds",
-            "check the members' disks and the network from the source",
+            "no commit has been acknowledged by the relay for several seconds",
+            "check the members' disks in the kingbus cluster, and the network from the source to "
+            "the leader",
         )
     return None

@@ -92,7 +92,10 @@ class Pipeline:
             self._record_session_failure(SessionOverError("the receiver's session is over"))
         elif state.next_sequence <= sequence:
             self._record_session_failure(
-                SessionOverError(f"the log refused batch {sequence} of the session")
+                SessionOverError(
+                    f"the log refused batch {sequence} of binlog events from the current "
+                    "replication session"
+                )
             )
         else:
             if is_awaited and self._acknowledger is not None:

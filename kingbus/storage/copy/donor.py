@@ -71,23 +71,37 @@ class Donor:
         written = self._database.applied()
         with self._open_database_checkpoint() as copy:
             if copy.installing() is not None:
-                raise StaleOfferError("the donor is installing a snapshot")
+                raise StaleOfferError(
+                    "the donor node is installing a Raft snapshot, so its files cannot be copied "
+                    "now"
+                )
             # Check that the new checkpoint is at least as recent as the live database was. RocksDB
             # silently opens an older state if its MANIFEST file is truncated.
             if (applied := copy.applied()) < written:
-                raise DamagedDatabaseError(copy.path, f"it ends at entry {applied}, not {written}")
+                raise DamagedDatabaseError(
+                    copy.path,
+                    f"the database's checkpoint ends at Raft log entry {applied}, although entry "
+                    f"{written} had been applied",
+                )
             for name in filter(ROCKSDB_FILE_PATTERN.fullmatch, self._files.names(copy.path)):
                 self._held[name] = self._files.open(copy.path / name)
         index_files = tuple(map(self._describe_database_file, self._held))
         start, segments = log.outline()
         if start.index + 1 != first:
-            raise StaleOfferError("the donor's log was purged while it prepared its offer")
+            raise StaleOfferError(
+                "the donor node purged its Raft log while listing the files to copy"
+            )
         try:
             applied_term = log.term(applied)
         except (CompactedError, UnavailableError):
-            raise StaleOfferError(f"the donor's log lacks its applied entry {applied}") from None
+            raise StaleOfferError(
+                f"the donor node's Raft log lacks entry {applied}, the last entry applied to its "
+                "database"
+            ) from None
         if segments[-1][1] <= applied:
-            raise StaleOfferError(f"the donor is still writing entry {applied}")
+            raise StaleOfferError(
+                f"the donor node has not finished writing Raft log entry {applied} to disk"
+            )
         pieces = tuple(
             Piece(header=header, stop=min(stop, applied + 1), size=size)
             for header, stop, size in segments
@@ -133,7 +147,8 @@ class Donor:
         fd = self._log.open_segment(piece.header) if piece else None
         if fd is None:
             raise StaleOfferError(
-                f"the donor no longer has {name}: it was purged or rewritten since the offer"
+                f"the donor no longer has the Raft log segment {name}: the file was purged or "
+                "rewritten after the copy began"
             )
         self._held[name] = fd
 

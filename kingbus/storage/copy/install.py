@@ -44,7 +44,7 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
     staged = StagedFiles(files, directory.path, offer)
     with storage_errors("install the copy"):
         if read_offer_file(staged.complete) != offer:
-            raise StaleOfferError("the copy of this offer is not complete")
+            raise StaleOfferError("the copy of the donor node's files is not complete")
         switch = _plan_file_operations(files, directory, offer, staged)
         switch.move(staged.state, directory.state_path)
         switch.remove(staged.path)
@@ -64,9 +64,11 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
         decode_start_file(offer.start_file),
     )
     if kept is None or kept.index != start.index:
-        raise UnfitOfferError("the donor lacks the state at the start of its log")
+        raise UnfitOfferError(
+            "the donor node lacks the saved relay state for the start of its Raft log"
+        )
     staged = StagedFiles(files, directory.path, offer)
-    with storage_errors("make room for the copy"):
+    with storage_errors("free disk space for the files to be copied from the donor node"):
         empty = staged.path / "empty"
         files.make_directory(empty)
         at_start = replace(offer, applied=start.index, applied_term=start.term)
@@ -105,7 +107,10 @@ def _plan_file_operations(
     log_path, identity = directory.log_path, directory.identity
     found = find_log(files, log_path)
     if found is None or identity is None or identity.cluster_id != offer.cluster_id:
-        raise UnfitOfferError(f"{directory.path} has no log of the donor's cluster")
+        raise UnfitOfferError(
+            f"the data directory {directory.path} has no log that belongs to the donor node's "
+            "cluster"
+        )
     log, state = _ClosedLog(files, found), found.replay.hard_state
     plan = make_plan(offer, log, state.commit, staged.pieces())
     active = found.segments[-1].header
@@ -197,7 +202,9 @@ def _segment_end_and_footer(
             footer = pack_footer(index, end, replay.previous)
         last = after.first_index - 1
         if index.last_index < last or index.term(last) != after.previous_term:
-            raise UnfitOfferError(f"the copy does not continue entry {last} of {path}")
+            raise UnfitOfferError(
+                f"the copied Raft log segments do not continue from entry {last} in {path}"
+            )
         if (shorter := index.shortened(after.first_index)) is not None:
             index, end = shorter
             footer = pack_footer(

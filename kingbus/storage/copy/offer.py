@@ -126,9 +126,11 @@ class Offer:
                 # now and not in the middle of installing the copy.
                 header.pack()
             if not all(ROCKSDB_FILE_PATTERN.fullmatch(each.name) for each in offer.index_files):
-                raise ValueError("it names a file that is not part of a database")
+                raise ValueError("one of the listed database files is not a RocksDB file")
         except _OFFER_DECODING_ERRORS as error:
-            raise UnfitOfferError(f"the donor's offer cannot be read: {error}") from None
+            raise UnfitOfferError(
+                f"the donor node's list of files to copy cannot be read: {error}"
+            ) from None
         return offer
 
 
@@ -148,7 +150,7 @@ def _check_fields(record: object) -> None:
         is_misfit_number = type(value) is int and value not in _UINT64_RANGE
         is_misfit_flag = isinstance(value, bool) and kind is not bool
         if not isinstance(value, kind) or is_misfit_number or is_misfit_flag:
-            raise ValueError(f"its field {name} is not valid")
+            raise ValueError(f"the field {name} in the list of files to copy has an invalid value")
 
 
 @cache

@@ -40,10 +40,13 @@ def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[
     matches = _has_entry(log, offer.applied, offer.applied_term)
     last = max(offer.applied, segments[-1][1] - 1) if matches else offer.applied
     if start.index >= first and max(last, start.index) > offer.applied:
-        raise UnfitOfferError("the donor is behind: it has entries that this member has purged")
+        raise UnfitOfferError(
+            "the donor node is behind this node: it still has Raft log entries that this node "
+            "has purged"
+        )
     if commit >= offer.applied and not matches:
         raise UnfitOfferError(
-            f"entry {offer.applied} differs between the donor's log and this member's log"
+            f"Raft log entry {offer.applied} differs between the donor node and this node"
         )
     at = first
     if start.index < first:
@@ -57,7 +60,10 @@ def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[
     while at <= last:
         piece = next((p for source in sources for p in source if p.first <= at < p.stop), None)
         if piece is None:
-            raise StaleOfferError(f"the copy lacks entry {at}")
+            raise StaleOfferError(
+                f"the copy lacks Raft log entry {at}, which none of the donor node's segment "
+                "files contains"
+            )
         for chain in (copied, own):
             while chain and piece.first <= max(chain[-1].first, first):
                 chain.pop()

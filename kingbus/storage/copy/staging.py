@@ -104,20 +104,30 @@ class Staging:
     def _check_usable(self, plan: Plan, keys: Keyring) -> None:
         offer, identity = self._offer, read_identity_file(self._data_dir)
         if identity is None or identity.cluster_id != offer.cluster_id:
-            raise UnfitOfferError(f"the donor belongs to another cluster, {offer.cluster_id:x}")
+            raise UnfitOfferError(
+                f"the donor node belongs to another cluster, with the id {offer.cluster_id:x}"
+            )
         for piece in plan.copied:
             if (key_id := piece.header.key_id) and key_id not in keys:
-                raise UnfitOfferError(f"the donor's log needs the unknown cluster key {key_id}")
+                raise UnfitOfferError(
+                    f"the donor node's Raft log is encrypted with the unknown cluster key {key_id}"
+                )
         # If this node's Raft log is fully encrypted, require the same of all the other node's
         # segments, even those that are not copied. The copied RocksDB database holds table names
         # from all segments, and these names are encrypted only if their segment is.
         is_sealed = all(piece.header.key_id for piece in plan.own)
         gained = (*plan.copied, *offer.segments) if is_sealed else plan.copied
         if self._log.at_rest.key_id and not all(piece.header.key_id for piece in gained):
-            raise UnfitOfferError("this member encrypts its log, and the donor has plain segments")
+            raise UnfitOfferError(
+                "this node encrypts its Raft log, but the donor node has plain segments that are "
+                "not encrypted"
+            )
         places = (self._data_dir, self._log.directory, self._data_dir / STATE_DIRECTORY)
         if len({each.stat().st_dev for each in places if each.exists()}) > 1:
-            raise UnfitOfferError(f"{self._data_dir} is spread over several file systems")
+            raise UnfitOfferError(
+                f"the data directory {self._data_dir} is spread over several file systems, so "
+                "copied files cannot be moved into place"
+            )
 
     def _can_drop_purged_entries(self) -> bool:
         offer, log, kept = self._offer, self._log, decode_start_file(self._offer.start_file)
@@ -139,7 +149,10 @@ class Staging:
     def _describe_space_shortage(self, plan: Plan) -> str:
         peak, reserve = self._estimate_peak_disk_bytes(plan), self._log.reserve_bytes
         if peak > reserve:
-            return f"the copy needs {format_size(peak)}, and the reserve is {format_size(reserve)}"
+            return (
+                f"copying the donor node's files needs {format_size(peak)} of disk space, and the "
+                f"reserve is {format_size(reserve)} (reserve-data-size)"
+            )
         free = self._files.free_bytes(self._data_dir)
         free += directory_bytes(self._staged.path) + directory_bytes(self._staged.state)
         if self.total_bytes > free:
@@ -236,7 +249,11 @@ class Staging:
         file = self._missing[0]
         assert self._fd is not None and (name, offset) == (file.name, self._offset), (name, offset)
         if not 0 < len(data) <= file.size - offset:
-            raise DamagedCopyError(name, f"it does not have {file.size} bytes", offset=offset)
+            raise DamagedCopyError(
+                name,
+                f"the received data does not match the announced file size of {file.size} bytes",
+                offset=offset,
+            )
         with storage_errors("store the copy"):
             self._offset = write_all(self._files, self._fd, [data], offset)
             self.done_bytes += len(data)
@@ -341,7 +358,11 @@ class Staging:
             try:
                 database.verify()
                 if (applied := database.applied()) != self._offer.applied:
-                    raise DamagedDatabaseError(state, f"it ends at entry {applied}")
+                    raise DamagedDatabaseError(
+                        state,
+                        f"the copied database ends at Raft log entry {applied}, not at the entry "
+                        "that the donor node announced",
+                    )
             finally:
                 database.close()
             keep = set(self._offer.index_files)

@@ -65,7 +65,7 @@ def _lost_protection_sentences(site: Site) -> Iterator[str]:
     # Add this sentence only for the severities `warning` and `degraded`. In worse states the
     # headline already says that commits are blocked or that the cluster has no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
-        yield "Commits are not fully protected."
+        yield "Commits are not fully protected against the loss of the source server."
     if site["successor"]["severity"] != "ok":
         yield "Automatic failover is not ready."
 

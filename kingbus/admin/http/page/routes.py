@@ -106,8 +106,9 @@ class _LiveEventStream(StreamedReply):
 
     def __init__(self, live: LivePageData, first: bytes, viewers: trio.Semaphore) -> None:
         busy = UnavailableError(
-            f"{PAGE_VIEWERS_MAX} pages of this node are open, which is the limit",
-            hint="open the page of another node",
+            f"{PAGE_VIEWERS_MAX} browsers are already viewing this node's status page, which is "
+            "the limit",
+            hint="open the status page of another cluster node",
         )
         super().__init__(
             places=viewers,

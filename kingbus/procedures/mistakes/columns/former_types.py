@@ -157,12 +157,12 @@ def _text_loss_reason(old: Definition, new: Definition) -> str:
     is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
     width = 1 if old.type in BLOBS else _BYTES_PER_CHAR_BY_CHARSET.get(old.charset, 1)
     if (old.charset != new.charset and not is_wider) or old.octets % width:
-        return "got another character set"
+        return "got another character set, which may have changed its values"
     # CHAR strips trailing spaces from a value, and BINARY pads a value with zero bytes.
     if new.type in {"char", "binary"} and old.type != new.type:
         return f"was converted from {old.type} to {new.type}"
     if new.type == "binary" and new.octets > old.octets:
-        return "was padded to another length"
+        return "was padded to another length, because its BINARY type was widened"
     needed = old.octets
     if new.type not in BLOBS:
         needed = old.octets // width * _BYTES_PER_CHAR_BY_CHARSET.get(new.charset, 1)

@@ -137,7 +137,10 @@ class _ColumnMatcher:
         steps = [step for step in self._course.steps if step.alteration.columns]
         if not steps or not self._places:
             check_table_map_matches(self._mapped, self._defined)
-            raise AlteredError(f"{self._name} was altered by a statement that is not in the log")
+            raise AlteredError(
+                f"the table {self._name} was altered by a DDL statement that is not in the log, "
+                "so its older row events cannot be decoded"
+            )
         for each in trace_column_changes(steps):
             if each.old and each.displaced_by:
                 reason = f"the log does not show where column {each.old} stood"
@@ -145,7 +148,8 @@ class _ColumnMatcher:
                     reason += "; binlog_row_metadata=FULL prevents this for future changes"
                 raise self._make_altered_error(each.displaced_by, reason)
         raise self._make_altered_error(
-            steps[-1], "the log does not show which columns it had before"
+            steps[-1],
+            "the log does not show which columns it had before this statement changed the table",
         )
 
     def _match_columns_by_name(self) -> Iterator[tuple[list[ColumnHistory], ColumnOrder]]:
@@ -290,11 +294,11 @@ class _ColumnMatcher:
             if spec.is_generated:
                 yield step, "was temporarily a generated column"
             elif spec.is_numbered and (then.is_nullable or not column.old):
-                yield step, "was numbered by AUTO_INCREMENT"
+                yield step, "was numbered by AUTO_INCREMENT, with values that are not in the binlog"
             elif (
                 then.type == "char" != new.type and step.statement.sql_mode & _PAD_CHAR_SQL_MODE_BIT
             ):
-                yield step, "was padded with spaces"
+                yield step, "was padded with spaces because of PAD_CHAR_TO_FULL_LENGTH"
             elif (reason := value_loss_reason(then, new)) and not (
                 column.old and is_wider_integer(then, new)
             ):
@@ -303,7 +307,7 @@ class _ColumnMatcher:
         specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
         for (_, old), (step, spec) in pairwise(specs):
             if not keeps_enum_member_numbers(old.members, spec.members):
-                yield step, "had its members removed, renamed or reordered"
+                yield step, "had its members (the ENUM or SET values) removed, renamed or reordered"
 
     def _find_lost_value_patterns(
         self, column: ColumnHistory, then: Definition, logged: Column
@@ -317,13 +321,24 @@ class _ColumnMatcher:
         known = self._course.known.get(column.old.lower())
         for step, spec in column.specs:
             if then.type == "binary" != spec.type and logged.collation is None and not known:
-                yield step, "X'.*00'", "may have been a CHAR, which is not padded with zeros"
+                yield (
+                    step,
+                    "X'.*00'",
+                    (
+                        "may have been a CHAR rather than a BINARY, so its trailing zero bytes are "
+                        "uncertain"
+                    ),
+                )
             if spec.is_unsigned and not then.is_unsigned:
                 yield step, "-.*", "was made unsigned"
             if spec.is_numbered and not (known and known.is_numbered):
                 yield step, "0", "held 0, which AUTO_INCREMENT replaces"
             if spec.is_nullable is False and self._current_definition(column).is_nullable:
-                yield step, "NULL", "held NULL, which it did not allow for a time"
+                yield (
+                    step,
+                    "NULL",
+                    "held NULL, which it did not allow for a time, so the NULL was replaced",
+                )
 
     def _record_unknown_definitions(
         self, column: ColumnHistory, then: Definition, logged: Column, *, is_redefined: bool

@@ -40,4 +40,9 @@ def find_computed_column_sources(
                 if now != column.new and re.search(
                     rf"(?i)(?<!\w){re.escape(then)}(?!\w)", found[1]
                 ):
-                    yield now.lower(), step.doubt(f"column {column.new} was computed from {then}")
+                    yield (
+                        now.lower(),
+                        step.doubt(
+                            f"column {column.new} was computed from {then} when it was added"
+                        ),
+                    )

@@ -71,7 +71,9 @@ class IndirectWrites:
             if replaces:
                 schema = Table(subject.db, ALL_TABLES)
                 self._mark_objects_dropped(
-                    self._written, [schema], "whose schema has lost a trigger since"
+                    self._written,
+                    [schema],
+                    "whose schema has lost a trigger since that statement ran",
                 )
         elif subject is not None and what == "FUNCTION":
             if replaces:

@@ -66,7 +66,9 @@ class EventSplitter:
 
     def end(self) -> None:
         if self._outer or self._inner or self._payload_left:
-            raise MalformedEventError(f"{self.name} ends within an event")
+            raise MalformedEventError(
+                f"the binlog data of {self.name} is truncated: it ends within an event"
+            )
 
     def _verify_event_checksum(self, crc: int) -> None:
         if self.has_checksums and crc != CRC32_RESIDUE:
@@ -89,7 +91,9 @@ class EventSplitter:
 def _first_event_size(events: bytearray) -> int:
     size = int.from_bytes(events[EVENT_SIZE_OFFSET : EVENT_SIZE_OFFSET + 4], "little")
     if size < HEADER_BYTES:
-        raise MalformedEventError(f"an event of {size} bytes")
+        raise MalformedEventError(
+            f"a binlog event claims a size of {size} bytes, which is less than its header"
+        )
     return size
 
 

@@ -72,7 +72,10 @@ def read_parent_key_changes(
                 if old == new:
                     continue
                 if not all(new):
-                    raise InexactError("binlog_row_image was not FULL")
+                    raise InexactError(
+                        "a changed key of the parent table is missing from its row event, "
+                        "because binlog_row_image was not FULL"
+                    )
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
                 if new and (only or key.parent in decoders.only):

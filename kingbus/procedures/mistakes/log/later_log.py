@@ -140,8 +140,10 @@ class LaterLog:
         # clocks, which may be wrong.
         if self._is_mistake and self._point != self._mistake.points[self._turn]:
             raise RefusedError(
-                "the order of these transactions and the DDL among them is not certain",
-                hint="undo the transactions of one server at a time, the newest first",
+                "the transactions to undo come from several servers, and the order of these "
+                "transactions and the DDL among them is not certain",
+                hint="undo the transactions of one source server at a time, starting with "
+                "the newest transactions",
             )
         self._spool.begin(self._point)
 

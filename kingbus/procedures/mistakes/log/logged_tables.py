@@ -323,8 +323,8 @@ class TableChangeDecoder:
             is_put_back = change.former[at] == NULL and change.left[at : at + 1] != [NULL]
             if is_put_back and not column.is_nullable:
                 raise RefusedError(
-                    f"{self.shape.table} was altered since: a row had NULL in column "
-                    f"{column.name}, which it no longer allows"
+                    f"the table {self.shape.table} was altered since the transactions ran: a row "
+                    f"to restore had NULL in column {column.name}, which it no longer allows"
                 )
 
     def _require_full_row_image(self, image: RowImage, added: Sequence[int]) -> None:

@@ -113,12 +113,17 @@ class Mistake(TransactionReader):
             if not is_begin(event):
                 self._read_statement(statement_of(event))
         elif type_ == EventType.INCIDENT:
-            raise RefusedError(f"{self.gtid} is an incident: the source did not log its changes")
+            raise RefusedError(
+                f"transaction {self.gtid} is an incident: the source logged an Incident event "
+                "instead of its changes"
+            )
 
     def _keep(self, event: bytes, kind: str) -> None:
         mapped = self.spool.table_map_of_row_event(event)
         if mapped is None:
-            raise MalformedEventError(f"{self.gtid} has rows of a table that it does not describe")
+            raise MalformedEventError(
+                f"transaction {self.gtid} has a row event without a matching table map event"
+            )
         table = mapped.table
         if (use := self.uses.get(table)) is None:
             use = self.uses[table] = TableChanges(turn=self._turn, start=self.spool.size)
@@ -143,8 +148,8 @@ class Mistake(TransactionReader):
                 else "was logged in statement format"
             )
             raise NoRowsError(
-                f"{self.gtid} {what}, so the log lacks the former "
-                f"values: {escape_and_truncate(text, 120)}",
+                f"transaction {self.gtid} {what}, so the log lacks the former values of the rows "
+                f"that it changed: {escape_and_truncate(text, 120)}",
                 () if kind == DDL else statement.tables,
             )
         savepoint = statement.savepoint
@@ -157,4 +162,7 @@ class Mistake(TransactionReader):
             for use in self.uses.values():
                 use.end = min(use.end, size)
         elif statement.verb == "ROLLBACK":
-            raise RefusedError(f"{self.gtid} was rolled back, and the log does not say how far")
+            raise RefusedError(
+                f"transaction {self.gtid} was rolled back, and the binlog does not show which of "
+                "its changes remained"
+            )

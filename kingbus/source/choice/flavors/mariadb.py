@@ -295,4 +295,4 @@ class MariaDBSets(ServerSets):
         self, missing: GtidSet, executed: GtidSet, position: Position | None
     ) -> tuple[str, str]:
         end, own_end = Position.of(missing), str(position or Position.of(executed)) or "nothing"
-        return f"up to {end}, which the relay lacks: it has up to {own_end}", str(end)
+        return f"up to GTID position {end}, which the relay lacks: it has up to {own_end}", str(end)
