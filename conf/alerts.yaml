@@ -16,7 +16,7 @@ groups:
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "request-failed" }}a request for part of the
         status failed, so other faults may be hidden{{ end }}{{ if eq $labels.code "source-unknown" }}the
-        leader did not report a source{{ end }}'
+        leader did not report the replication status of a source{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusNoLeader
     expr: |-
@@ -35,9 +35,9 @@ groups:
       severity: critical
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "no-majority" }}too few
-        voters are up, and nothing new is stored{{ end }}{{ if eq $labels.code "no-leader" }}there is
-        no leader, and nothing new is stored{{ end }}{{ else }}{{ $labels.job }} has no leader and stores
-        nothing new{{ end }}'
+        voters are up for a majority, so the relay stores no new transactions{{ end }}{{ if eq $labels.code
+        "no-leader" }}there is no leader of the cluster, so the relay stores no new transactions{{ end
+        }}{{ else }}{{ $labels.job }} has no leader and stores nothing new{{ end }}'
       description: 'Too few voters are up, or they do not reach each other. Replicas still get what is
         stored. `kingbus status` on any node names the members that are down. If commits wait for the
         relay, and must go on without it: `kingbus source semi-sync off HOST:PORT --as USER`.'
@@ -56,9 +56,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "node-cut-off" }}the node
-        asked cannot reach the others, which have a leader{{ end }}{{ if eq $labels.code "member-behind"
-        }}a member lacks more than 64 MB, or something that is more than 5 s old{{ end }}{{ if eq $labels.code
-        "listener-stopped" }}replicas cannot attach to a member{{ end }}{{ else }}{{ $labels.instance
+        asked for the status cannot reach the other members, which have a leader{{ end }}{{ if eq $labels.code
+        "member-behind" }}a member is more than 64 MB or more than 5 s behind the leader{{ end }}{{ if
+        eq $labels.code "listener-stopped" }}replicas cannot attach to a member{{ end }}{{ else }}{{ $labels.instance
         }} of {{ $labels.job }} is up, but not ready for replicas{{ end }}'
       description: '`GET /ready` on the node has the reason.'
   - alert: KingbusNodeDown
@@ -79,9 +79,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "member-down" }}a member
-        is not reached{{ end }}{{ if eq $labels.code "member-silent" }}a member runs, but hangs or is
-        not reached at its peer-url{{ end }}{{ else }}{{ or $labels.instance $labels.peer }} of {{ $labels.job
-        }} is down{{ end }}'
+        is not reached by the rest of the cluster{{ end }}{{ if eq $labels.code "member-silent" }}a member
+        runs, but hangs or is not reached at its peer-url by the other members{{ end }}{{ else }}{{ or
+        $labels.instance $labels.peer }} of {{ $labels.job }} is down{{ end }}'
       description: The others continue while a majority of the voters is up. `kingbus status` says how
         many more failures are tolerated, and the node's log why it ended.
   - alert: KingbusNoRedundancy
@@ -113,11 +113,11 @@ groups:
       severity: info
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "versions-differ" }}the
-        members run different versions{{ end }}{{ if eq $labels.code "version-old" }}a member is too old
-        to report its replicas{{ end }}{{ if eq $labels.code "not-encrypted" }}a member is too old for
-        TLS between members{{ end }}{{ if eq $labels.code "auth-mixed" }}only some members require credentials,
-        and all will after the upgrade{{ end }}{{ else }}The members of {{ $labels.job }} have run {{
-        $value }} versions for a day{{ end }}'
+        members run different versions{{ end }}{{ if eq $labels.code "version-old" }}a member''s kingbus
+        version is too old to report its replicas{{ end }}{{ if eq $labels.code "not-encrypted" }}a member
+        is too old for TLS between members{{ end }}{{ if eq $labels.code "auth-mixed" }}only some members
+        require credentials for the admin API, and all will after the upgrade{{ end }}{{ else }}The members
+        of {{ $labels.job }} have run {{ $value }} versions for a day{{ end }}'
       description: 'Finish the upgrade: new features wait for the last member.'
   - alert: KingbusTaskFailed
     expr: |-
@@ -128,8 +128,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "task-failed" }}a task that commits do not need
-        has failed, and is restarted{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "task-failed" }}a member''s background task has
+        failed and is restarted; commits are not affected{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusMemberWarns
     expr: |-
@@ -140,8 +140,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "member-warns" }}any other warning of a member,
-        mostly about its configuration{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "member-warns" }}a member reports a warning that
+        has no code of its own, usually about its configuration{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusDiskFull
     expr: |-
@@ -197,8 +197,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "log-damaged" }}a member has read a part of its
-        log or index that is not what it wrote{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "log-damaged" }}a member has found that a part
+        of its Raft log or index is corrupt on disk{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusDiskSlow
     expr: |-
@@ -241,13 +241,15 @@ groups:
     labels:
       severity: critical
     annotations:
-      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "reserve-full" }}the open
-        file fills the reserve, and the receiver is paused{{ end }}{{ if eq $labels.code "source-password"
-        }}the source refuses user or password{{ end }}{{ if eq $labels.code "source-privilege" }}the source''s
-        user may not replicate{{ end }}{{ if eq $labels.code "source-purged" }}the source has purged what
-        the relay needs next{{ end }}{{ if eq $labels.code "source-error" }}for another reason, nothing
-        comes from the source, or it refuses new connections{{ end }}{{ else }}{{ $labels.job }} has stopped
-        pulling from its source{{ with $labels.channel }} of channel {{ . }}{{ end }}{{ end }}'
+      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "reserve-full" }}the source''s
+        current binlog file fills reserve-data-size, so the relay has paused receiving{{ end }}{{ if eq
+        $labels.code "source-password" }}the source refuses the relay''s user or password{{ end }}{{ if
+        eq $labels.code "source-privilege" }}the source''s user may not replicate{{ end }}{{ if eq $labels.code
+        "source-purged" }}the source has purged the transactions that the relay needs next{{ end }}{{
+        if eq $labels.code "source-error" }}the relay receives nothing from the source, or the source
+        refuses new connections, for a reason that has no code of its own{{ end }}{{ else }}{{ $labels.job
+        }} has stopped pulling from its source{{ with $labels.channel }} of channel {{ . }}{{ end }}{{
+        end }}'
       description: Somebody has to remove the cause. `kingbus source status` has the reason, such as a
         refused password, purged transactions or a full reserve.
   - alert: KingbusReserveTooSmall
@@ -267,10 +269,11 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "reserve-small" }}the open
-        file will fill the reserve{{ end }}{{ if eq $labels.code "reserve-short" }}at the rate of the
-        last ten minutes, the reserve does not last for `retain.replicas-for`{{ end }}{{ else }}{{ $labels.job
-        }} keeps binary logs for only {{ $value | humanizeDuration }}{{ end }}'
+      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "reserve-small" }}a single
+        binlog file of the source will fill reserve-data-size{{ end }}{{ if eq $labels.code "reserve-short"
+        }}at the source''s write rate of the last ten minutes, reserve-data-size holds less history than
+        `retain.replicas-for` asks for{{ end }}{{ else }}{{ $labels.job }} keeps binary logs for only
+        {{ $value | humanizeDuration }}{{ end }}'
       description: A replica that is away for longer has to be restored. Enlarge `reserve-data-size` on
         every member.
   - alert: KingbusFilesRunOut
@@ -290,8 +293,8 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "open-files" }}a member
-        has three quarters of its open files in use{{ end }}{{ else }}{{ $labels.instance }} of {{ $labels.job
-        }} has {{ $value | humanizePercentage }} of its files open{{ end }}'
+        uses three quarters of its limit of open files{{ end }}{{ else }}{{ $labels.instance }} of {{
+        $labels.job }} has {{ $value | humanizePercentage }} of its files open{{ end }}'
       description: Raise the limit (`LimitNOFILE` of systemd, `ulimit -n`), and restart the node.
   - alert: KingbusClocksDiffer
     expr: |-
@@ -310,9 +313,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "clock-differs" }}a member''s
-        clock is 5 s or more off the asked node''s, or a source''s off the leader''s{{ end }}{{ else }}The
-        clock of {{ $labels.peer }} differs by {{ $value | humanizeDuration }} from that of {{ $labels.instance
-        }}{{ end }}'
+        clock differs by 5 s or more from that of the queried node, or a source''s clock from the leader''s{{
+        end }}{{ else }}The clock of {{ $labels.peer }} differs by {{ $value | humanizeDuration }} from
+        that of {{ $labels.instance }}{{ end }}'
       description: Certificates and the ages of files go by the clocks. Look at NTP on both.
   - alert: KingbusCertificateUnusable
     expr: |-
@@ -331,9 +334,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "certificate-expired" }}a
-        certificate of your own has expired{{ end }}{{ if eq $labels.code "certificate-unusable" }}the
-        files of a certificate cannot be used{{ end }}{{ else }}A certificate of {{ $labels.instance }}
-        of {{ $labels.job }} cannot be used{{ end }}'
+        TLS certificate that you configured has expired{{ end }}{{ if eq $labels.code "certificate-unusable"
+        }}the configured files of a certificate cannot be used for TLS{{ end }}{{ else }}A certificate
+        of {{ $labels.instance }} of {{ $labels.job }} cannot be used{{ end }}'
       description: '`kingbus status --verbose` names the file and the problem.'
   - alert: KingbusCertificateExpires
     expr: |-
@@ -352,8 +355,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "certificate-expires" }}a
-        certificate of your own or of a replica expires within 14 days{{ end }}{{ else }}{{ $labels.file
-        }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end }}'
+        TLS certificate that you configured, or that of a replica, expires within 14 days{{ end }}{{ else
+        }}{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}{{ end
+        }}'
       description: Replace the certificate; the node takes it over without a restart.
   - alert: KingbusCommitsWait
     expr: |-
@@ -389,8 +393,8 @@ groups:
       severity: critical
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "source-stopped" }}the receiver
-        is stopped{{ end }}{{ else }}The receiver of {{ with $labels.channel }}channel {{ . }} of {{ end
-        }}{{ $labels.job }} is stopped{{ end }}'
+        is stopped, so the relay pulls no binlogs from the source{{ end }}{{ else }}The receiver of {{
+        with $labels.channel }}channel {{ . }} of {{ end }}{{ $labels.job }} is stopped{{ end }}'
       description: 'Nothing is relayed, while the source goes on purging. `kingbus source start` starts
         it. If commits wait for the relay, and must go on without it: `kingbus source semi-sync off HOST:PORT
         --as USER`.'
@@ -438,8 +442,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "source-purges" }}the relay is behind, and the
-        source may purge what it lacks within a day{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "source-purges" }}the relay is behind, and within
+        a day the source may purge transactions that the relay lacks{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSourceSetting
     expr: |-
@@ -451,10 +455,10 @@ groups:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-setting" }}a setting at the source keeps
-        transactions away from the relay{{ end }}{{ if eq $labels.code "semi-sync-weak" }}the source waits
-        for the relay now, but a semi-sync setting lets it lose commits{{ end }}{{ if eq $labels.code
-        "lockout-risk" }}the relay could not log in if waiting commits took every connection of the source{{
-        end }}'
+        some transactions out of its binary log, so the relay does not get them{{ end }}{{ if eq $labels.code
+        "semi-sync-weak" }}the source waits for the relay now, but one of its semi-sync settings allows
+        commits to be lost{{ end }}{{ if eq $labels.code "lockout-risk" }}if commits that wait for semi-sync
+        used up all connections of the source, the relay could not log in to release them{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSourceRole
     expr: |-
@@ -468,10 +472,11 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-role" }}no member of the replication
         group with the configured role can be pulled from{{ end }}{{ if eq $labels.code "not-promoted"
         }}the new source is still read-only after a failover{{ end }}{{ if eq $labels.code "promotion-open"
-        }}a promotion has begun, and is neither done nor called off{{ end }}{{ if eq $labels.code "not-rejoined"
-        }}a former source replicates with semi-sync still on, and applies nothing{{ end }}{{ if eq $labels.code
-        "demoted" }}the source has become read-only{{ end }}{{ if eq $labels.code "not-replicating" }}the
-        source is a replica on purpose, and its replication is stopped{{ end }}'
+        }}the promotion of a replica to source has begun, and is neither finished nor called off{{ end
+        }}{{ if eq $labels.code "not-rejoined" }}a former source is now a replica, but applies nothing
+        because source-side semi-sync is still on there{{ end }}{{ if eq $labels.code "demoted" }}the
+        source has become read-only{{ end }}{{ if eq $labels.code "not-replicating" }}the relay''s source
+        is itself meant to be a replica of another server, and its replication is stopped{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusFailoverUnready
     expr: |-
@@ -482,8 +487,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "failover-unready" }}a guard was started, but
-        a dead source would not be replaced now{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "failover-unready" }}a failover guard was started,
+        but could not replace the source if the source died now{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusFailoverCoolDown
     expr: |-
@@ -494,8 +499,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "cool-down" }}a guard has promoted a server,
-        and guards promote no other until `--cool-down` has passed{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "cool-down" }}a failover guard has promoted a
+        server, and no further automatic failover happens until `--cool-down` has passed{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusInstanceLost
     expr: |-
@@ -507,10 +512,11 @@ groups:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "instance-down" }}a recorded database server
-        does not answer{{ end }}{{ if eq $labels.code "instance-replaced" }}another server, or a wiped
-        one, answers at the address of a recorded one{{ end }}{{ if eq $labels.code "instance-unfit" }}a
-        replica that guards may promote is not fit for that{{ end }}{{ if eq $labels.code "instance-suspect"
-        }}a candidate may have other rows than the source, so guards do not promote it{{ end }}'
+        does not answer{{ end }}{{ if eq $labels.code "instance-replaced" }}a different or wiped MySQL
+        server answers at the address of a recorded database server{{ end }}{{ if eq $labels.code "instance-unfit"
+        }}a replica that is allowed to be promoted in a failover is currently unfit for promotion{{ end
+        }}{{ if eq $labels.code "instance-suspect" }}a candidate for promotion may have other rows than
+        the source, so failover guards do not promote it{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusServersDiverge
     expr: |-
@@ -522,18 +528,22 @@ groups:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-suspect" }}the source may have lost rows,
-        so guards do not make it writable{{ end }}{{ if eq $labels.code "transactions-kept" }}a former
-        source has transactions that a guard will not take back{{ end }}{{ if eq $labels.code "incident"
-        }}the source has logged an INCIDENT event: its binary log lacks changes{{ end }}{{ if eq $labels.code
-        "second-writer" }}another server takes writes that the relay will not get{{ end }}{{ if eq $labels.code
-        "stranded" }}a former source has transactions that the relay will not get{{ end }}{{ if eq $labels.code
-        "ahead" }}a server receives transactions that the read-only source does not{{ end }}{{ if eq $labels.code
-        "history-differs" }}a server has lost or replaced transactions of the relay{{ end }}{{ if eq $labels.code
-        "gap" }}a server that would be the source has purged what the relay lacks{{ end }}{{ if eq $labels.code
-        "errant" }}a server that would be the source has errant transactions{{ end }}{{ if eq $labels.code
-        "stray" }}a promoted server lacks transactions of the relay{{ end }}{{ if eq $labels.code "abandoned"
-        }}a server has a transaction whose loss was accepted{{ end }}{{ if eq $labels.code "unproven"
-        }}a server refuses to show a transaction that it has{{ end }}'
+        so failover guards do not make it writable{{ end }}{{ if eq $labels.code "transactions-kept" }}a
+        former source has transactions that the relay never received, and that a failover guard will not
+        roll back{{ end }}{{ if eq $labels.code "incident" }}the source has logged an INCIDENT event:
+        its binary log lacks changes{{ end }}{{ if eq $labels.code "second-writer" }}another server takes
+        writes that the relay will not get{{ end }}{{ if eq $labels.code "stranded" }}a former source
+        has transactions that never reached the relay before the failover{{ end }}{{ if eq $labels.code
+        "ahead" }}another database server receives transactions that the relay''s read-only source does
+        not{{ end }}{{ if eq $labels.code "history-differs" }}a database server has lost or replaced transactions
+        that the relay has already stored{{ end }}{{ if eq $labels.code "gap" }}the server that should
+        become the source has purged transactions that the relay lacks{{ end }}{{ if eq $labels.code "errant"
+        }}the server that should become the source has errant transactions, which the old source never
+        had{{ end }}{{ if eq $labels.code "stray" }}a server that was promoted to source lacks transactions
+        that the relay has stored{{ end }}{{ if eq $labels.code "abandoned" }}a database server has a
+        transaction whose loss an operator has already accepted{{ end }}{{ if eq $labels.code "unproven"
+        }}a database server has a transaction, but refuses to send it to the relay for comparison{{ end
+        }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSemiSyncOff
     expr: |-
@@ -573,8 +583,8 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "takeover-unready" }}a voter has no spare connections
-        at the source, so commits may stop if it has to lead{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "takeover-unready" }}a voting member has no spare
+        connections to the source, so commits may stop if that member has to lead the cluster{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusReplicaAway
     expr: |-
@@ -596,9 +606,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "replica-away" }}a replica
-        is away: it was seen within `retain.replicas-for`, and no member lists it now{{ end }}{{ else
-        }}{{ $of := printf "{job=%q,replica=%q,host!=''''}" $labels.job $labels.replica -}} {{ $named
-        := printf "kingbus_replica_seconds_until_cut_off%s or last_over_time(kingbus_replica_lag_seconds%s[7d])"
+        is away: it was connected within `retain.replicas-for`, but is not connected to any member now{{
+        end }}{{ else }}{{ $of := printf "{job=%q,replica=%q,host!=''''}" $labels.job $labels.replica
+        -}} {{ $named := printf "kingbus_replica_seconds_until_cut_off%s or last_over_time(kingbus_replica_lag_seconds%s[7d])"
         $of $of -}} Replica {{ with query $named }}{{ first . | label "host" }}{{ else }}{{ $labels.replica
         }}{{ end }} of {{ $labels.job }} is away{{ end }}'
       description: It was stopped, got an error, or cannot reach the members. `kingbus doctor` says what
@@ -621,8 +631,9 @@ groups:
       severity: critical
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "replica-cut-off-soon" }}a
-        replica will be cut off within the hour{{ end }}{{ else }}Replica {{ $labels.host }} of {{ $labels.job
-        }} will be cut off in {{ $value | humanizeDuration }}{{ end }}'
+        replica will be cut off within the hour, when a binlog file that it needs is purged{{ end }}{{
+        else }}Replica {{ $labels.host }} of {{ $labels.job }} will be cut off in {{ $value | humanizeDuration
+        }}{{ end }}'
       description: By then the files that it needs are purged. Start it again, or enlarge `reserve-data-size`
         on every member. `kingbus status` shows where the replica is.
   - alert: KingbusReplicaCutOff
@@ -644,8 +655,8 @@ groups:
       severity: critical
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "replica-cut-off" }}a replica
-        is cut off: a file that it needs is purged{{ end }}{{ else }}Replica {{ $labels.host }} of {{
-        $labels.job }} is cut off{{ end }}'
+        is cut off: a binlog file that it needs has been purged{{ end }}{{ else }}Replica {{ $labels.host
+        }} of {{ $labels.job }} is cut off{{ end }}'
       description: Files that it needs are purged. Unless the archive has them it gets error 1236, and
         has to be restored from a backup.
   - alert: KingbusReplicaRefused
@@ -688,9 +699,9 @@ groups:
       severity: warning
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "replica-slow" }}a replica
-        is lagging: it is more than a minute behind in receiving{{ end }}{{ else }}Replica {{ $labels.host
-        }} of {{ $labels.job }} is lagging, {{ $value | humanizeDuration }} behind in receiving{{ end
-        }}'
+        is lagging: it receives transactions more than a minute after the relay does{{ end }}{{ else }}Replica
+        {{ $labels.host }} of {{ $labels.job }} is lagging, {{ $value | humanizeDuration }} behind in
+        receiving{{ end }}'
       description: It reads more slowly than the source writes. Look at the replica's disk and relay log,
         at the network, and at the load of the node.
   - alert: KingbusReplicasLockedOut
@@ -704,7 +715,7 @@ groups:
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "replicas-login" }}a member refuses the login
         of replicas (error 1045){{ end }}{{ if eq $labels.code "replicas-refused" }}in the last five minutes,
-        a member had no room for more clients{{ end }}'
+        a member refused clients because it had reached its connection limit{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusArchiveBehind
     expr: |-
@@ -722,9 +733,9 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "archive-behind" }}files
-        are not archived, or more than ten minutes late{{ end }}{{ else }}The archive of {{ $labels.job
-        }} lacks the last {{ $value | humanizeDuration }}{{ end }}'
+      summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "archive-behind" }}binlog
+        files are not being archived, or are archived more than ten minutes late{{ end }}{{ else }}The
+        archive of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}{{ end }}'
       description: That would be lost with all members. `kingbus archive status` has the error.
   - alert: KingbusArchiveEncryption
     expr: |-
@@ -735,9 +746,10 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-clear" }}the log is encrypted but the
-        archive is not, or a member is too old to encrypt it{{ end }}{{ if eq $labels.code "archive-key"
-        }}a member lacks a key of the archive, so it cannot use the files under that key{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-clear" }}the members'' logs are encrypted
+        but the binlog archive is not, or a member''s version is too old to encrypt the archive{{ end
+        }}{{ if eq $labels.code "archive-key" }}a member lacks one of the archive''s encryption keys,
+        so it cannot use the files encrypted with that key{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusArchiveIncomplete
     expr: |-
@@ -748,9 +760,9 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-gap" }}files are missing in the archive,
-        and no registered backup is from after them{{ end }}{{ if eq $labels.code "archive-damaged" }}an
-        entry of the archive is unreadable, or `archive verify` has found a damaged file{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-gap" }}binlog files are missing in the
+        archive, and no registered backup is newer than that gap{{ end }}{{ if eq $labels.code "archive-damaged"
+        }}an entry of the archive is unreadable, or `archive verify` has found a damaged file{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusArchiveOverLimit
     expr: |-
@@ -761,8 +773,9 @@ groups:
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-over-limit" }}the archive stays over
-        archive.keep or archive.keep-size, since its old files are needed{{ end }}'
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-over-limit" }}the binlog archive stays
+        over archive.keep or archive.keep-size, since its old files are needed and cannot be deleted{{
+        end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusPromotion
     expr: time() - max by (job, channel, by) (kingbus_source_promotion_timestamp_seconds) < 900

@@ -8,9 +8,9 @@ class Backoff:
         self._first = first
         self._longest = longest
         self.delay = first
-        """The delay that `next` will return."""
+        """The delay that `next_delay` will return."""
 
-    def next(self) -> float:
+    def next_delay(self) -> float:
         """Return the delay to use now, and double the following delay up to the maximum."""
         delay = self.delay
         self.delay = min(2 * delay, self._longest)

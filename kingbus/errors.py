@@ -50,10 +50,10 @@ class ConfigProblem:
 
     key: str
     message: str
-    got: object = None
+    invalid_value: object = None
 
     def __str__(self) -> str:
-        found = "" if self.got is None else f" (got {self.got!r})"
+        found = "" if self.invalid_value is None else f" (got {self.invalid_value!r})"
         return f"{self.key}: {self.message}{found}"
 
 

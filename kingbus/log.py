@@ -44,7 +44,7 @@ Logger = structlog.stdlib.BoundLogger
 
 def get_logger(layer: str) -> Logger:
     """Return the structured logger for one part of kingbus, such as "transport". The logger may be
-    used before `configure` is called, even during import.
+    used before `configure_logging` is called, even during import.
     """
     return cast("Logger", structlog.get_logger(f"kingbus.{layer}", layer=layer))
 
@@ -139,7 +139,7 @@ def _build_log_formatter() -> logging.Formatter:
     )
 
 
-def configure(*, level: str = "info", directory: Path | None = None) -> None:
+def configure_logging(*, level: str = "info", directory: Path | None = None) -> None:
     """Log to stderr, or to `directory/kingbus.log`, which is reopened after a rotation.
 
     `level` is one of `LOG_LEVELS`. Raises OSError if the file cannot be opened.

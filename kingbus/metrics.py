@@ -46,14 +46,14 @@ def _register_gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge
 BUILD_INFO = _register_gauge(
     "kingbus_build_info", "1, labelled with the program's version.", ("version",)
 )
-READY = _register_gauge("kingbus_ready", "1 while /ready answers 200.")
+NODE_IS_READY = _register_gauge("kingbus_ready", "1 while /ready answers 200.")
 
-PROBLEM = _register_gauge(
+PROBLEM_COUNT = _register_gauge(
     "kingbus_problem",
     "How many members, sources or replicas of the cluster have a problem, as this node sees it.",
     ("code", "severity"),
 )
-SITE_ANSWER = _register_gauge(
+STATUS_SUMMARY_SEVERITY = _register_gauge(
     "kingbus_site_answer",
     "The severity of one summary line of kingbus status; `question` is primary, commits, "
     "successor or guards: 0 ok, 1 warning, 2 degraded, 3 down; -1 if the leader does not answer "
@@ -61,14 +61,14 @@ SITE_ANSWER = _register_gauge(
     ("channel", "question", "answer"),
 )
 
-LOOP_TURN_SECONDS = Histogram(
+LOOP_ITERATION_SECONDS = Histogram(
     "kingbus_loop_turn_seconds",
     "Duration of event loop iterations that took 5 ms or more, during which the node handles "
     "nothing else.",
     buckets=(0.01, 0.02, 0.03, 0.04, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1),
     registry=REGISTRY,
 )
-LOOP_TURN_LONGEST_SECONDS = _register_gauge(
+LOOP_ITERATION_LONGEST_SECONDS = _register_gauge(
     "kingbus_loop_turn_longest_seconds",
     "The longest iteration of the event loop since the node started.",
 )
@@ -199,7 +199,7 @@ RAFT_PROPOSALS_DROPPED = _register_counter(
     "kingbus_raft_proposals_dropped_total",
     "Raft proposals refused because too much data was uncommitted or there was no leader.",
 )
-COMMIT_PATH = _register_counter(
+COMMIT_STEPS_BY_PATH = _register_counter(
     "kingbus_commit_path_total",
     "How often each step of a commit took the steady path (the fast path for small "
     "transactions), and how often the general path.",
@@ -296,7 +296,7 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
 RELAY_BYTES = _register_lock_free_counter(
     "kingbus_relay_bytes_total", "Bytes of binlog data applied from the Raft log."
 )
-UNNOTED_BYTES = _register_gauge(
+UNSUMMARIZED_BINLOG_BYTES = _register_gauge(
     "kingbus_unnoted_bytes",
     "Bytes of binlog that have no summary records in the index yet, and so are slower to "
     "read and search.",
@@ -465,18 +465,18 @@ class SemiSyncMetrics:
         )
         self._clients = 0
 
-    def clients(self, count: int) -> None:
+    def set_replica_count(self, count: int) -> None:
         """Set the number of semi-sync replicas."""
         DUMP_SEMI_SYNC_CLIENTS.inc(count - self._clients)
         self._clients = count
 
-    def measure(self, replica: str, unacknowledged: Callable[[], float]) -> None:
+    def track_unacknowledged_bytes(self, replica: str, unacknowledged: Callable[[], float]) -> None:
         """Export how many bytes a semi-sync replica has not acknowledged. The function
         `unacknowledged` is called at every scrape.
         """
         self._bytes.labels(*self._labels, replica).set_function(unacknowledged)
 
-    def forget(self, replica: str) -> None:
+    def remove_replica_metrics(self, replica: str) -> None:
         """Remove the metrics of a replica that has disconnected."""
         with contextlib.suppress(KeyError):
             self._bytes.remove(*self._labels, replica)
@@ -511,7 +511,7 @@ def semi_sync_is_active(channel: str = "") -> bool:
     return bool(value("kingbus_channel_receiver_semi_sync_active", channel=channel))
 
 
-def exposition() -> bytes:
+def render_prometheus_text() -> bytes:
     """Render all metrics in Prometheus's text format, whose type is `CONTENT_TYPE`."""
     return generate_latest(REGISTRY)
 
@@ -521,7 +521,7 @@ def value(name: str, **labels: str) -> float:
     return REGISTRY.get_sample_value(name, labels) or 0.0
 
 
-def buckets(of: Histogram) -> dict[float, int]:
+def histogram_bucket_counts(of: Histogram) -> dict[float, int]:
     """Return a histogram's cumulative number of observations for each upper bound."""
     return {
         float(sample.labels["le"]): int(sample.value)
@@ -531,7 +531,7 @@ def buckets(of: Histogram) -> dict[float, int]:
     }
 
 
-def names() -> list[str]:
+def list_metric_names() -> list[str]:
     """Return the exported names of kingbus's own metrics. Counters end in `_total`."""
     return [
         family.name + ("_total" if family.type == "counter" else "")

@@ -6,7 +6,7 @@ This module is at the top level because every layer reports problems.
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-RESERVE_FULL_TEXT: Final = "reserve full"
+DISK_RESERVE_FULL_TEXT: Final = "reserve full"
 """The error text of a binlog receiver that is paused because `reserve-data-size` is used up."""
 NEXT_LOGIN_FAILS_TEXT: Final = "the next connection to the source will fail"
 """The start of the problem text for a source that refuses new logins while the receiver still
@@ -29,7 +29,7 @@ SELF_REMOVAL_AUDIT_TEXT: Final = "started; this node cannot record the result af
 """The outcome that an audit line records when a node is asked to remove itself."""
 CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 """The tolerated difference between clocks. The source reports its time only in whole seconds."""
-OTHER: Final = "member-warns"
+GENERIC_WARNING_CODE: Final = "member-warns"
 """The catch-all problem code for a cluster member's warning that has no specific code, and so no
 monitoring alert of its own.
 """
@@ -58,7 +58,7 @@ class Problem:
     """
     cause: str = ""
     """The part of `text` that gives the reason, for modules that need it separately."""
-    is_mild: bool = False
+    is_only_warning: bool = False
     """Whether the problem does no harm yet, and so counts only as a warning."""
 
     def __str__(self) -> str:

@@ -39,7 +39,7 @@ and the spaces and joiners of other scripts, do none of that.
 """
 
 
-def counted(number: int, noun: str) -> str:
+def format_count_with_noun(number: int, noun: str) -> str:
     """Format a number with its noun in the singular or plural: `1 file`, `2 files`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
@@ -91,7 +91,7 @@ def _encode_file_name(text: str) -> bytes:
         return text.encode(errors="replace")
 
 
-def instance_seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
+def format_instance_seed_command(address: str = "HOST:PORT", user: str = "USER") -> str:
     """Format the `kingbus instance seed` command that erases and rebuilds the database server at
     `address`, for an error message to suggest.
     """
@@ -100,21 +100,21 @@ def instance_seed_command(address: str = "HOST:PORT", user: str = "USER") -> str
     )
 
 
-def instance_add_command(address: str) -> str:
+def format_instance_add_command(address: str) -> str:
     """Format the `kingbus instance add` command that makes the database server at `address` a
     replica of the relay, for an error message to suggest.
     """
     return f"kingbus instance add {quote_shell_word(address)} --as USER"
 
 
-def instance_verify_command(address: str) -> str:
+def format_instance_verify_command(address: str) -> str:
     """Format the `kingbus instance verify` command that compares the rows of the server at
     `address` with the source's rows, for an error message to suggest.
     """
     return f"kingbus instance verify {quote_shell_word(address)} --as USER"
 
 
-def source_reseeded_command(identity: str) -> str:
+def format_source_reseeded_command(identity: str) -> str:
     """Format the `kingbus source reseeded` command, for an error message to suggest. With that
     command an operator declares that a server whose rows may have diverged has been rebuilt.
     """
@@ -160,7 +160,7 @@ def is_valid_utf8(value: str) -> bool:
 UUID: Final = r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 
 
-def regex_validator(pattern: str, words: str) -> Callable[[str], str]:
+def make_regex_validator(pattern: str, words: str) -> Callable[[str], str]:
     """Return a validator that passes a text only if all of it matches `pattern`.
 
     Otherwise the validator raises ValueError, which describes the valid form with `words`.
@@ -192,7 +192,7 @@ def without_backticks(advice: str) -> str:
     return advice.replace("`", "")
 
 
-def unreadable(error: Exception) -> str:
+def describe_json_error(error: Exception) -> str:
     """Describe why stored or received JSON could not be read, given the exception."""
     if isinstance(error, json.JSONDecodeError) and not error.doc:
         return "it is empty"

@@ -12,7 +12,7 @@ _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 _U = TypeVar("_U")
 
-CONSECUTIVE_SLOW_WRITES_MAX = 3
+CONSECUTIVE_SLOW_LOG_WRITES_MAX = 3
 """The event loop normally blocks briefly for each small Raft log write, to save a task switch.
 After this many writes in a row have exceeded `WRITE_WAIT_SECONDS_MAX`, the loop stops blocking
 until a write is fast again.
@@ -21,7 +21,7 @@ WRITE_WAIT_SECONDS_MAX = 0.002
 """The longest time for which the event loop blocks while it waits for a log write."""
 
 
-class Threads:
+class BlockingCallRunner:
     """Runs blocking functions for trio tasks in worker threads, at most `threads` at a time;
     further calls wait.
 
@@ -60,12 +60,14 @@ class WriterThread:
         self._is_writing = False
         self._listeners: list[tuple[trio.lowlevel.TrioToken, Callable[[], None]]] = []
         self._is_closed = False
-        self._thread = threading.Thread(target=self._work, name="log writer", daemon=True)
+        self._thread = threading.Thread(
+            target=self._run_writer_loop, name="log writer", daemon=True
+        )
         self._thread.start()
 
     def run(self, write: Callable[[_T, _U], None], first: _T, second: _U) -> bool:
         self._job, self._is_writing = (write, first, second), True
-        waits = self._slow_writes < CONSECUTIVE_SLOW_WRITES_MAX
+        waits = self._slow_writes < CONSECUTIVE_SLOW_LOG_WRITES_MAX
         self._begun.release()
         self._has_ended = waits and self._ended.acquire(timeout=WRITE_WAIT_SECONDS_MAX)
         return self._has_ended and self._error is None
@@ -97,7 +99,7 @@ class WriterThread:
             self._begun.release()
         self._thread.join()
 
-    def _work(self) -> None:
+    def _run_writer_loop(self) -> None:
         while not self._is_closed and self._begun.acquire() and not self._is_closed:
             assert self._job is not None
             (write, first, second), self._error = self._job, None

@@ -30,7 +30,7 @@ class HostError(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class AccountHostPattern:
     """The parsed host part of an account. Sorting by `rank` puts the most specific host first."""
 
     text: str
@@ -54,15 +54,15 @@ class Host:
 
 
 @lru_cache(maxsize=4096)
-def parse_account_host(text: str) -> Host:
+def parse_account_host(text: str) -> AccountHostPattern:
     """Parse the host part of a 'user'@'host' account name. Raises HostError if the text can match
     no IP address.
     """
     text = text.lower() or ANY_HOST
     if text == ANY_HOST:
-        return Host(text, (5, 0, text))
+        return AccountHostPattern(text, (5, 0, text))
     if text == _LOOPBACK_HOST_NAME:
-        return Host(text, (3, 0, text))
+        return AccountHostPattern(text, (3, 0, text))
     if "/" in text:
         return _network(text)
     if "%" in text or "_" in text:
@@ -73,7 +73,7 @@ def parse_account_host(text: str) -> Host:
         raise HostError(
             f"'{text[:80]}' is not an address, and kingbus does not look up names"
         ) from None
-    return Host(str(address), (0, 0, text), ipaddress.ip_network(address))
+    return AccountHostPattern(str(address), (0, 0, text), ipaddress.ip_network(address))
 
 
 def split_account(text: str) -> tuple[str, str] | None:
@@ -91,7 +91,7 @@ def _strip_quotes(text: str) -> str:
     return text
 
 
-def _network(text: str) -> Host:
+def _network(text: str) -> AccountHostPattern:
     """Parse a host part of the form ADDRESS/BITS or ADDRESS/MASK."""
     mask = text.partition("/")[2]
     try:
@@ -104,10 +104,12 @@ def _network(text: str) -> Host:
         # Refuse a network address with host bits set. MySQL accepts such an address, but then
         # nobody can log in.
         raise HostError(f"'{text[:80]}' is not a network; write {network.network_address}/{mask}")
-    return Host(text, (1 if mask.isdecimal() else 2, -network.prefixlen, text), network)
+    return AccountHostPattern(
+        text, (1 if mask.isdecimal() else 2, -network.prefixlen, text), network
+    )
 
 
-def _pattern(text: str) -> Host:
+def _pattern(text: str) -> AccountHostPattern:
     """Parse a host pattern, in which % matches anything and _ matches one character."""
     parts, first = [""], -1
     for match in _HOST_PATTERN_TOKEN.finditer(text):
@@ -131,7 +133,7 @@ def _pattern(text: str) -> Host:
         # occurrence leaves the most characters for the rest of the pattern.
         between = "".join(f"(?>.*?{part})" for part in parts[1:-1])
         whole += f"{between}.*{parts[-1]}"
-    return Host(text, (4, -first, text), None, re.compile(whole))
+    return AccountHostPattern(text, (4, -first, text), None, re.compile(whole))
 
 
 MATCH_ANY_HOST: Final = parse_account_host(ANY_HOST)

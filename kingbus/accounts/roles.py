@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from kingbus.accounts.users import ADMIN, MONITOR, OPERATE, REPLICATION
+from kingbus.accounts.users import ADMIN, OPERATE, REPLICATION, RIGHT_MONITOR
 
 
 class Role(IntEnum):
@@ -39,7 +39,7 @@ _RIGHT_BY_ROLE: Final = {
     Role.ADMIN: ADMIN,
     Role.OPERATE: OPERATE,
     Role.REPLICATION: REPLICATION,
-    Role.READ: MONITOR,
+    Role.READ: RIGHT_MONITOR,
 }
 """For each admin API role, the account right that grants it, ordered from the highest role to the
 lowest.
@@ -71,7 +71,7 @@ class Caller:
     account name.
     """
     channel: str = ""
-    is_filtered: bool = False
+    has_table_filter: bool = False
     """Whether the caller's account was restricted to certain tables with `--tables`."""
 
     @property
@@ -84,5 +84,5 @@ CALLER_WITHOUT_AUTH: Final = Caller(role=Role.ADMIN, by="(no token is set)")
 """The caller that is assumed for every request if the admin API has no tokens configured."""
 ANONYMOUS_CALLER: Final = Caller(role=Role.NONE, by="(anybody)")
 """The caller that is assumed for a route which needs no credentials, such as a health check."""
-ADMIN_TOKEN: Final = Caller(role=Role.ADMIN, by="(token)")
-READ_TOKEN: Final = Caller(role=Role.REPLICATION, by="(read token)")
+ADMIN_TOKEN_CALLER: Final = Caller(role=Role.ADMIN, by="(token)")
+READ_TOKEN_CALLER: Final = Caller(role=Role.REPLICATION, by="(read token)")

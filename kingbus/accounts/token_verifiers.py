@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import ADMIN_TOKEN, READ_TOKEN, Caller
+from kingbus.accounts.roles import ADMIN_TOKEN_CALLER, READ_TOKEN_CALLER, Caller
 from kingbus.pb.command_pb2 import TokenVerifier
 
 _PBKDF2_ITERATIONS: Final = 100_000
@@ -46,7 +46,9 @@ class TokenAuthenticator:
         # occupy more than one core.
         self._hashing = trio.Lock()
 
-    async def holder(self, token: bytes, verifiers: Sequence[TokenVerifier]) -> Caller | None:
+    async def authenticate_token(
+        self, token: bytes, verifiers: Sequence[TokenVerifier]
+    ) -> Caller | None:
         """Authenticate an admin API token against the stored hashes. Return the admin or read-only
         caller that it stands for, or None if no hash matches.
         """
@@ -60,7 +62,9 @@ class TokenAuthenticator:
         matching = self._matching_cached_verifiers(fast, verifiers)
         if not matching:
             return None
-        return READ_TOKEN if all(each.only_reads for each in matching) else ADMIN_TOKEN
+        return (
+            READ_TOKEN_CALLER if all(each.only_reads for each in matching) else ADMIN_TOKEN_CALLER
+        )
 
     def _matching_cached_verifiers(
         self, fast: bytes, verifiers: Sequence[TokenVerifier]

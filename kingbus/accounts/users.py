@@ -13,13 +13,13 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final
 
-from kingbus.accounts.hosts import MATCH_ANY_HOST, Host, parse_account_host
+from kingbus.accounts.hosts import MATCH_ANY_HOST, AccountHostPattern, parse_account_host
 from kingbus.mysql import auth
 from kingbus.mysql.constants import SALT_SIZE
 from kingbus.net.connection_limits import address_group
 from kingbus.pb import command_pb2
 from kingbus.relay.log_end import LogEnd
-from kingbus.security.requirement import NONE, Requirement
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.state.accounts import account_key
 
 REPLICATION = "replication"
@@ -35,20 +35,20 @@ OPERATE = "operate"
 kill all connections.
 """
 
-MONITOR = "monitor"
+RIGHT_MONITOR = "monitor"
 """The right to see the binary log list, the replicas and the replication status, but not to start a
 binlog dump.
 """
 
-PROCESS = "process"
+RIGHT_PROCESS = "process"
 """The right to see all connections."""
 
-ALL_RIGHTS = frozenset({REPLICATION, ADMIN, OPERATE, MONITOR, PROCESS})
+ALL_RIGHTS = frozenset({REPLICATION, ADMIN, OPERATE, RIGHT_MONITOR, RIGHT_PROCESS})
 _NO_RIGHTS: frozenset[str] = frozenset()
 
 _IMPLIED_RIGHTS: Mapping[str, frozenset[str]] = {
-    ADMIN: frozenset({OPERATE, MONITOR, PROCESS}),
-    OPERATE: frozenset({MONITOR, PROCESS}),
+    ADMIN: frozenset({OPERATE, RIGHT_MONITOR, RIGHT_PROCESS}),
+    OPERATE: frozenset({RIGHT_MONITOR, RIGHT_PROCESS}),
 }
 """For each right, the other rights that it includes."""
 
@@ -66,9 +66,9 @@ RIGHTS_OF_PRIVILEGE: Mapping[str, frozenset[str]] = {
     "CONNECTION_ADMIN": frozenset({OPERATE}),
     "CREATE USER": frozenset({ADMIN}),
     "LOCK TABLES": _NO_RIGHTS,
-    "PROCESS": frozenset({PROCESS}),
+    "PROCESS": frozenset({RIGHT_PROCESS}),
     "RELOAD": _NO_RIGHTS,
-    "REPLICATION CLIENT": frozenset({MONITOR}),
+    "REPLICATION CLIENT": frozenset({RIGHT_MONITOR}),
     "REPLICATION SLAVE": frozenset({REPLICATION}),
     "REPLICATION_SLAVE_ADMIN": frozenset({OPERATE}),
     "SELECT": _NO_RIGHTS,
@@ -82,10 +82,10 @@ manuals of change-data-capture tools work unchanged.
 """
 
 _SHOW_GRANTS_PRIVILEGES: Mapping[str, tuple[str, ...]] = {
-    "PROCESS": (PROCESS,),
+    "PROCESS": (RIGHT_PROCESS,),
     "SUPER": (ADMIN,),
     "REPLICATION SLAVE": (REPLICATION,),
-    "REPLICATION CLIENT": (REPLICATION, MONITOR),
+    "REPLICATION CLIENT": (REPLICATION, RIGHT_MONITOR),
     "CREATE USER": (ADMIN,),
     "BINLOG_ADMIN": (OPERATE,),
     "CONNECTION_ADMIN": (OPERATE,),
@@ -160,8 +160,8 @@ class ServerUser:
     name: str
     verifier: auth.Verifier
     rights: frozenset[str]
-    host: Host = MATCH_ANY_HOST
-    require: Requirement = NONE
+    host: AccountHostPattern = MATCH_ANY_HOST
+    require: AccountTlsRequirement = REQUIRE_NONE
     channel: int = 0
     """The number of the only replication channel that the user may read and change, at any port.
     With 0, the user gets the channel of the port that it connects to.
@@ -170,7 +170,7 @@ class ServerUser:
     """For the temporary user of a point-in-time recovery: the position at which the binary log
     appears to end.
     """
-    emptied: bytes = field(default=b"", repr=False)
+    gtids_sent_as_empty: bytes = field(default=b"", repr=False)
     """For the temporary user of a point-in-time recovery: the encoded GTID set of the transactions
     that are replaced by empty transactions.
     """
@@ -182,7 +182,7 @@ class ServerUser:
     """The same user with the secondary password that RETAIN CURRENT PASSWORD has kept, if any."""
     tables: tuple[str, ...] = ()
     """Patterns of the only tables that the user may see; empty for all."""
-    queries: SourceAccount | None = None
+    query_forwarding_account: SourceAccount | None = None
     """The account on the source that runs this user's statements, if they are passed on to the
     source.
     """
@@ -228,12 +228,12 @@ def new_user(
     user = command_pb2.User(
         name=name,
         native_verifier=verifier.native or b"",
-        sha2_verifier=verifier.sha2,
+        sha2_verifier=verifier.encoded_scrypt_hash,
         rights=list(rights),
     )
     if native:
         user.sha2_digest = auth.sha2_fast_digest(password.encode())
-        user.sha2_digest_of = verifier.sha2
+        user.sha2_digest_of = verifier.encoded_scrypt_hash
     return user
 
 
@@ -266,14 +266,16 @@ def _parse_serialized_user(data: bytes) -> ServerUser:
         verifier=verifier,
         rights=frozenset(user.rights),
         host=parse_account_host(user.host),
-        require=Requirement.stored(user.require),
+        require=AccountTlsRequirement.stored(user.require),
         channel=user.channel,
         end=LogEnd.from_record(user.end) if user.HasField("end") else None,
-        emptied=user.left_out if user.empties else b"",
+        gtids_sent_as_empty=user.left_out if user.empties else b"",
         fast_digest=stored_fast_auth_digest(user),
         retained=user_from_stored_record(user.retained) if user.HasField("retained") else None,
         tables=tuple(user.tables),
-        queries=_parse_source_account(user.queries) if user.HasField("queries") else None,
+        query_forwarding_account=_parse_source_account(user.queries)
+        if user.HasField("queries")
+        else None,
     )
 
 
@@ -306,7 +308,7 @@ def has_password(user: command_pb2.User, password: str) -> bool:
     return user_from_stored_record(user).verifier.check_password(password.encode())
 
 
-class Users:
+class UserDirectory:
     """The current users, with cached fast-login digests for the users that have completed a full
     login.
     """
@@ -322,7 +324,7 @@ class Users:
         # as for real users and does not reveal which users exist.
         self._nobody = auth.Verifier(
             salt=secrets.token_bytes(SALT_SIZE),
-            digest=secrets.token_bytes(auth.SHA256_SIZE),
+            scrypt_digest=secrets.token_bytes(auth.SHA256_SIZE),
             native=None,
         )
 
@@ -338,7 +340,7 @@ class Users:
         for user in sorted(users, key=lambda user: user.host.rank):
             self._named.setdefault(user.name, []).append(user)
 
-    def knows(self, name: str) -> bool:
+    def has_user_named(self, name: str) -> bool:
         """Return whether there is an account with this name, for any host."""
         return name in self._named
 
@@ -346,7 +348,7 @@ class Users:
         """Return the accounts with this name, for all hosts."""
         return self._named.get(name, ())
 
-    def have(self, right: str) -> bool:
+    def any_user_has_right(self, right: str) -> bool:
         """Return whether any user has this right."""
         return any(right in user.rights for user in self._users.values())
 
@@ -357,13 +359,13 @@ class Users:
         fitting = (user for user in self._named.get(name, ()) if user.host.matches(address))
         return next(fitting, None)
 
-    def since(self, login: ServerUser) -> ServerUser | None:
+    def find_current_user_record(self, login: ServerUser) -> ServerUser | None:
         """Return the current state of a user who logged in earlier, or None if the user was
         dropped.
         """
         return self._users.get(login.key)
 
-    def account(self, name: str, user: ServerUser | None) -> auth.Account:
+    def build_auth_account(self, name: str, user: ServerUser | None) -> auth.Account:
         """Build the account to authenticate against. If `user` is None, the account accepts no
         password.
         """
@@ -374,7 +376,7 @@ class Users:
             user=name,
             verifier=user.verifier,
             fast_digest=user.fast_digest or self._fast_digests.get(user.key),
-            retained=auth.Account(
+            previous_password_account=auth.Account(
                 user=name, verifier=retained.verifier, fast_digest=retained.fast_digest
             )
             if retained is not None
@@ -391,11 +393,11 @@ class Users:
         verifiers = (each.verifier for each in account.current_and_retained)
         return any(each is not None and each.check_password(password) for each in verifiers)
 
-    def remember(self, login: ServerUser, password: bytes) -> None:
+    def cache_fast_auth_digest(self, login: ServerUser, password: bytes) -> None:
         """Cache the digest of a password that has passed full authentication, so that the user's
         next login can take the fast path of `caching_sha2_password`.
         """
-        user = self.since(login)
+        user = self.find_current_user_record(login)
         if user is not None and user.accepts_same_passwords_as(login):
             self._fast_digests[user.key] = auth.sha2_fast_digest(password)
 
@@ -418,7 +420,7 @@ class FailedLogins:
         self._failures: OrderedDict[str, int] = OrderedDict()
         self._refused_at: OrderedDict[bytes, float] = OrderedDict()
 
-    def note_refused_tool(self, host: str, user: str, process: str, *, now: float) -> None:
+    def remember_refused_process(self, host: str, user: str, process: str, *, now: float) -> None:
         """Remember that a client process, such as pt-online-schema-change, sent a wrong password,
         so that its repeated attempts can be refused without a delay.
         """
@@ -440,7 +442,7 @@ class FailedLogins:
         """Return the current delay in seconds for logins from this address."""
         return _delay_after_failures(self._failures.get(address_group(host), 0))
 
-    def failed(self, host: str) -> float:
+    def record_failure_get_delay(self, host: str) -> float:
         """Count a failed login from this address, and return the seconds to wait before the client
         gets its error.
         """
@@ -451,7 +453,7 @@ class FailedLogins:
             self._failures.popitem(last=False)
         return _delay_after_failures(failures)
 
-    def succeeded(self, host: str) -> float:
+    def record_success_get_delay(self, host: str) -> float:
         """Reset an address's count of failed logins after a successful login. Return the seconds to
         wait anyway, so that the timing does not reveal a correct guess.
         """

@@ -18,26 +18,26 @@ from kingbus.archive.chunks import (
     decompress_chunk,
     read_with_retry_on_damage,
 )
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.archive.file_notes import decode_search_notes
-from kingbus.archive.origin import Origin
+from kingbus.archive.origin import RestoreMetadata
 from kingbus.archive.pieces import (
     PIECE_OBJECT_BYTES_MAX,
-    Piece,
-    Pieces,
+    BinlogPiece,
+    BinlogPieceSet,
     decode_piece_object,
     encode_piece_object,
     read_piece_header,
 )
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
+from kingbus.binlog.mariadb_gtid import MalformedPositionError, MariadbGtidPosition
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.state.gaps import missing_before
-from kingbus.texts import unreadable
+from kingbus.texts import describe_json_error
 
 ENTRY_FORMAT_VERSION: Final = 1
 CATALOGUE_KEY_PREFIX: Final = "catalogue/"
@@ -59,41 +59,41 @@ class ArchivedFile:
     """The metadata of one binlog file in the archive, as stored in the file's JSON catalogue entry.
 
     `row` has the file's name, positions and times, and `size` is the number of bytes that the relay
-    received. The file is stored in chunks: `chunks` has the stored size of each, and `crcs` the
-    CRC32 of its uncompressed bytes. `before` and `after` are the executed GTID sets at the file's
-    start and end.
+    received. The file is stored in chunks: `stored_chunk_sizes` has the stored size of each, and
+    `crcs` the CRC32 of its uncompressed bytes. `gtids_before` and `after` are the executed GTID
+    sets at the file's start and end.
 
-    A file that is still being written is uploaded in small parts (`pieces`), and has no catalogue
-    entry until it is uploaded whole. It is described up to its last complete transaction. Each
-    piece then counts as one chunk, and `chunks` has the size of the part of each piece that is in
-    use.
+    A file that is still being written is uploaded in small parts (`open_file_pieces`), and has no
+    catalogue entry until it is uploaded whole. It is described up to its last complete transaction.
+    Each piece then counts as one chunk, and `stored_chunk_sizes` has the size of the part of each
+    piece that is in use.
     """
 
     row: FileRow
     size: int
     sha256: str
-    before: GtidSet
+    gtids_before: GtidSet
     after: GtidSet
     compression: str
-    chunks: Sequence[int]
+    stored_chunk_sizes: Sequence[int]
     crcs: Sequence[int]
-    pieces: Pieces | None = None
-    origin: Origin = field(default=Origin(), compare=False)
+    open_file_pieces: BinlogPieceSet | None = None
+    origin: RestoreMetadata = field(default=RestoreMetadata(), compare=False)
     """The cluster and source that the file came from, which a restore needs. Comparisons ignore
     this field, because two leaders may describe the same file differently.
     """
     notes: str = field(default="", compare=False)
     """The file's tables and statements, encoded by `file_notes`; empty if they are unknown."""
 
-    def summary(self) -> tuple[GtidSet, Contents | None]:
+    def gtids_and_contents(self) -> tuple[GtidSet, BinlogContentSummary | None]:
         """Return the GTIDs in the file, and its tables and statements if they are known."""
-        return self.after.subtract(self.before), decode_search_notes(self.notes)
+        return self.after.subtract(self.gtids_before), decode_search_notes(self.notes)
 
     @property
-    def complete(self) -> bool:
+    def has_no_gaps(self) -> bool:
         return not self.row.gaps
 
-    def is_before(self, following: FileRow, before: GtidSet) -> bool:
+    def is_continued_by(self, following: FileRow, before: GtidSet) -> bool:
         """Return whether the file `following`, which starts at the GTID set `before`, continues
         this file. A gap that an operator has accepted may lie between them.
         """
@@ -106,61 +106,61 @@ class ArchivedFile:
         """The key of the archive object that stores the whole binlog file. If the file is so far
         archived only in parts (pieces), this is the key of the last part.
         """
-        if self.pieces is not None and self.pieces.last is not None:
-            return self.pieces.key(self.pieces.last)
+        if self.open_file_pieces is not None and self.open_file_pieces.last is not None:
+            return self.open_file_pieces.object_key(self.open_file_pieces.last)
         return file_key(self.row.served_name, self.compression)
 
     @property
-    def entry_key(self) -> str:
+    def catalogue_entry_key(self) -> str:
         return entry_key(self.row)
 
     def object_key_of_chunk(self, number: int) -> str:
         """Return the key of the object that stores the chunk with this number."""
-        if self.pieces is not None:
-            return self.pieces.key(self.pieces.parts[number][0])
+        if self.open_file_pieces is not None:
+            return self.open_file_pieces.object_key(self.open_file_pieces.parts[number][0])
         return self.key
 
     def chunk_size(self, number: int) -> int:
         """Return the uncompressed size of the chunk with this number."""
-        if self.pieces is not None:
-            return self.chunks[number]
+        if self.open_file_pieces is not None:
+            return self.stored_chunk_sizes[number]
         return min(CHUNK_BYTES, self.size - number * CHUNK_BYTES)
 
-    def chunk(self, store: Store, number: int) -> bytes:
+    def read_chunk(self, store: Store, number: int) -> bytes:
         """Read one chunk from the store and decompress it. Blocks, and raises StoreError or
-        DamagedError.
+        DamagedObjectError.
         """
-        if self.pieces is not None:
-            key, part = self.object_key_of_chunk(number), self.pieces.parts[number][1]
+        if self.open_file_pieces is not None:
+            key, part = self.object_key_of_chunk(number), self.open_file_pieces.parts[number][1]
             read = partial(store.get, key, 0, PIECE_OBJECT_BYTES_MAX)
             return read_with_retry_on_damage(read, partial(decode_piece_object, key=key))[part]
-        at, stored = sum(self.chunks[:number]), self.chunks[number]
+        at, stored = sum(self.stored_chunk_sizes[:number]), self.stored_chunk_sizes[number]
         return read_with_retry_on_damage(
             lambda: store.get(self.key, at, stored),
             lambda data: self._decompress_chunk(number, data),
         )
 
     def _decompress_chunk(self, number: int, data: bytes) -> bytes:
-        stored = self.chunks[number]
+        stored = self.stored_chunk_sizes[number]
         if len(data) != stored:
-            raise DamagedError(
+            raise DamagedObjectError(
                 f"the archived binlog file {self.key} is damaged: chunk {number} has {len(data)} "
                 f"bytes, not {stored}"
             )
         try:
             chunk = decompress_chunk(data, self.compression, self.chunk_size(number))
-        except DamagedError as error:
-            raise DamagedError(f"{self.key}: {error}") from error
+        except DamagedObjectError as error:
+            raise DamagedObjectError(f"{self.key}: {error}") from error
         if crc32(chunk) != self.crcs[number]:
-            raise DamagedError(
+            raise DamagedObjectError(
                 f"{self.key}: chunk {number} is not what was archived (its CRC32 checksum differs)"
             )
         return chunk
 
     def encode(self) -> bytes:
-        return json.dumps(self._fields(), indent=1).encode() + b"\n"
+        return json.dumps(self._catalogue_entry_fields(), indent=1).encode() + b"\n"
 
-    def _fields(self) -> dict[str, Any]:
+    def _catalogue_entry_fields(self) -> dict[str, Any]:
         row = self.row
         return {
             "version": ENTRY_FORMAT_VERSION,
@@ -173,14 +173,14 @@ class ArchivedFile:
             "size": self.size,
             "end_position": row.end_position,
             "sha256": self.sha256,
-            "gtids_before": str(self.before),
-            "gtids": str(self.after.subtract(self.before)),
+            "gtids_before": str(self.gtids_before),
+            "gtids": str(self.after.subtract(self.gtids_before)),
             "gtids_after": str(self.after),
             "first_time": row.first_time,
             "last_time": row.last_time,
             "first_received": row.first_received,
             "last_received": row.last_received,
-            "complete": self.complete,
+            "complete": self.has_no_gaps,
             "gaps": [[gap.start, gap.end] for gap in row.gaps],
             "created": row.start.created,
             "server_version": row.start.server_version,
@@ -188,9 +188,9 @@ class ArchivedFile:
             "event_types": row.start.event_types,
             "object": self.key,
             "compression": self.compression,
-            "stored_size": sum(self.chunks),
+            "stored_size": sum(self.stored_chunk_sizes),
             "chunk_bytes": CHUNK_BYTES,
-            "chunks": list(self.chunks),
+            "chunks": list(self.stored_chunk_sizes),
             "chunk_crc32": list(self.crcs),
             **({"gtids_missing_before": str(missing_before(row))} if row.missing_before else {}),
             **({"fallen_before": row.fallen} if row.fallen else {}),
@@ -200,13 +200,13 @@ class ArchivedFile:
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
-        """Parse the JSON catalogue entry of an archived binlog file. Raises DamagedError if the
-        entry is malformed, or has the format of a later kingbus version.
+        """Parse the JSON catalogue entry of an archived binlog file. Raises DamagedObjectError if
+        the entry is malformed, or has the format of a later kingbus version.
         """
         try:
             fields: dict[str, Any] = json.loads(data)
             if fields["version"] != ENTRY_FORMAT_VERSION or fields["chunk_bytes"] != CHUNK_BYTES:
-                raise DamagedError(
+                raise DamagedObjectError(
                     f"the archive's catalogue entry {key} has a format that this version of "
                     "kingbus does not know"
                 )
@@ -214,30 +214,34 @@ class ArchivedFile:
                 row=_file_row_from_fields(fields),
                 size=int(fields["size"]),
                 sha256=str(fields["sha256"]),
-                before=GtidSet.parse(fields["gtids_before"]),
+                gtids_before=GtidSet.parse(fields["gtids_before"]),
                 after=GtidSet.parse(fields["gtids_after"]),
                 compression=str(fields["compression"]),
-                chunks=tuple(int(each) for each in fields["chunks"]),
+                stored_chunk_sizes=tuple(int(each) for each in fields["chunks"]),
                 crcs=tuple(int(each) for each in fields["chunk_crc32"]),
-                origin=Origin.decode(fields),
+                origin=RestoreMetadata.decode(fields),
                 notes=str(fields.get("notes", "")),
             )
         except ENTRY_PARSE_ERRORS as error:
-            raise DamagedError(f"{key} is not a catalogue entry: {unreadable(error)}") from error
+            raise DamagedObjectError(
+                f"{key} is not a catalogue entry: {describe_json_error(error)}"
+            ) from error
         count = -(-file.size // CHUNK_BYTES)
         if file.compression not in COMPRESSION_SUFFIXES or file.size < 1:
-            raise DamagedError(f"{key} is inconsistent: its size or compression is invalid")
-        if not len(file.chunks) == len(file.crcs) == count:
-            raise DamagedError(f"{key} is inconsistent: its chunks do not match the file's size")
+            raise DamagedObjectError(f"{key} is inconsistent: its size or compression is invalid")
+        if not len(file.stored_chunk_sizes) == len(file.crcs) == count:
+            raise DamagedObjectError(
+                f"{key} is inconsistent: its chunks do not match the file's size"
+            )
         return file
 
-    def encode_piece(self, piece: Piece, data: bytes, compression: str) -> bytes:
+    def encode_piece(self, piece: BinlogPiece, data: bytes, compression: str) -> bytes:
         """Encode one uploaded part (piece) of a binlog file that is still open as an archive
         object. The object's header holds the file's metadata up to the end of this piece.
         """
-        fields = self._fields() | {"start": piece.start, "size": piece.end}
+        fields = self._catalogue_entry_fields() | {"start": piece.start, "size": piece.end}
         fields["closed"] = self.row.closed
-        for name in _FIELDS_OMITTED_FROM_PIECES:
+        for name in _WHOLE_FILE_ONLY_ENTRY_FIELDS:
             del fields[name]
         if piece.start:
             # Store the binlog file's starting GTID set only in the first uploaded part of the file,
@@ -247,28 +251,28 @@ class ArchivedFile:
 
     @classmethod
     def load_from_pieces(
-        cls, store: Store, pieces: Pieces, known: Self | None = None
+        cls, store: Store, pieces: BinlogPieceSet, known: Self | None = None
     ) -> Self | None:
         """Build the metadata of a binlog file from the parts (pieces) that were uploaded to the
         archive while the file was open. Return None if they hold no complete transaction yet.
 
         `known` is earlier metadata of the same file, which saves reading the first piece again.
-        Blocks, and raises StoreError or DamagedError.
+        Blocks, and raises StoreError or DamagedObjectError.
         """
         if pieces.last is None:
             return None
-        key = pieces.key(pieces.last)
+        key = pieces.object_key(pieces.last)
         fields = read_piece_header(store, key)
         try:
             if fields["version"] != ENTRY_FORMAT_VERSION:
-                raise DamagedError(
+                raise DamagedObjectError(
                     f"the archive object {key} has a format that this version of kingbus does not "
                     "know"
                 )
             if known is not None and known.row.served_name == pieces.name:
-                before = known.before
+                before = known.gtids_before
             elif pieces.last.start:
-                first = read_piece_header(store, pieces.key(pieces.parts[0][0]))
+                first = read_piece_header(store, pieces.object_key(pieces.parts[0][0]))
                 before = GtidSet.parse(first["gtids_before"])
             else:
                 before = GtidSet.parse(fields["gtids_before"])
@@ -276,20 +280,22 @@ class ArchivedFile:
             row.previous_gtids = before.encode()
             row.closed = bool(fields["closed"])
             after = before.union(GtidSet.parse(fields["gtids"]))
-            origin = Origin.decode(fields)
+            origin = RestoreMetadata.decode(fields)
         except ENTRY_PARSE_ERRORS as error:
-            raise DamagedError(f"{key} is not a piece of a file: {unreadable(error)}") from error
-        return cls.in_pieces(row, pieces, before, after, origin=origin)
+            raise DamagedObjectError(
+                f"{key} is not a piece of a file: {describe_json_error(error)}"
+            ) from error
+        return cls.from_open_file_pieces(row, pieces, before, after, origin=origin)
 
     @classmethod
-    def in_pieces(
+    def from_open_file_pieces(
         cls,
         row: FileRow,
-        pieces: Pieces,
+        pieces: BinlogPieceSet,
         before: GtidSet,
         after: GtidSet,
         *,
-        origin: Origin,
+        origin: RestoreMetadata,
     ) -> Self:
         """Describe a binlog file that is so far archived only as pieces, the parts uploaded while
         the file was open.
@@ -298,17 +304,17 @@ class ArchivedFile:
             row=row,
             size=pieces.last.end if pieces.last is not None else 0,
             sha256="",
-            before=before,
+            gtids_before=before,
             after=after,
             compression="none",
-            chunks=tuple(part.stop - part.start for _, part in pieces.parts),
+            stored_chunk_sizes=tuple(part.stop - part.start for _, part in pieces.parts),
             crcs=(),
-            pieces=pieces,
+            open_file_pieces=pieces,
             origin=origin,
         )
 
 
-_FIELDS_OMITTED_FROM_PIECES: Final = (
+_WHOLE_FILE_ONLY_ENTRY_FIELDS: Final = (
     "sha256",
     "gtids_after",
     "object",
@@ -336,7 +342,7 @@ def _file_row_from_fields(fields: Mapping[str, Any]) -> FileRow:
         first_received=fields.get("first_received", 0),
         last_received=fields.get("last_received", 0),
         previous_gtids=GtidSet.parse(fields["gtids_before"]).encode(),
-        fallen=str(Position.parse(fields.get("fallen_before", ""))),
+        fallen=str(MariadbGtidPosition.parse(fields.get("fallen_before", ""))),
         start=FileStart(
             created=fields["created"],
             server_version=fields["server_version"],

@@ -20,14 +20,14 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError, ArchiveKeyError, ConflictError, StoreError
 from kingbus.archive.file_notes import collect_file_contents, encode_search_notes
 from kingbus.archive.file_upload import FileUpload
-from kingbus.archive.origin import Origin
+from kingbus.archive.origin import RestoreMetadata
 from kingbus.archive.piece_writer import PieceWriter
 from kingbus.archive.store import Store
 from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import count_stored_bytes, read_chunk
@@ -50,21 +50,21 @@ class ArchiveStatus:
     after a success.
     """
 
-    target: str
-    serving: bool
-    archiving: bool
+    store_location: str
+    serves_replicas: bool
+    is_uploading_node: bool
     files: int
     files_behind: int
-    oldest: str
-    newest: str
+    oldest_file_name: str
+    newest_file_name: str
     last_success: float | None
     error: str
-    errors: int
+    error_count: int
     files_missing: int
     """The number of files that were purged before they were archived. Dumps cannot start before the
     last of these files.
     """
-    damaged: list[str]
+    damage_messages: list[str]
 
 
 class Archiver:
@@ -77,7 +77,7 @@ class Archiver:
         *,
         log: ChannelLog,
         catalogue: Catalogue,
-        runner: Runner,
+        runner: ThreadRunner,
         leads: Callable[[], bool],
         compression: str = "none",
         serving: bool = True,
@@ -149,7 +149,7 @@ class Archiver:
         return next((text for what, text in failures if what in self._lacking_key), "")
 
     @property
-    def unreadable(self) -> str:
+    def catalogue_read_error(self) -> str:
         """The reason why this node cannot read all catalogue entries; empty if it can read them."""
         catalogue = self._catalogue
         reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
@@ -161,18 +161,18 @@ class Archiver:
             else ""
         )
 
-    def behind(self) -> list[FileRow]:
+    def unarchived_closed_files(self) -> list[FileRow]:
         """Return the closed files on this node that are not archived yet, oldest first. Files whose
         beginning was cut off are left out.
         """
         closed = [row for row in self._log.state.files if row.closed and not row.cut_position]
-        return [row for row in closed if not self.has(row)]
+        return [row for row in closed if not self.is_file_archived(row)]
 
-    def has(self, row: FileRow) -> bool:
+    def is_file_archived(self, row: FileRow) -> bool:
         """Return whether exactly this file is archived. A different file with the same ordinal does
         not count.
         """
-        file = self._catalogue.entry(row.ordinal)
+        file = self._catalogue.get_whole_file(row.ordinal)
         return file is not None and _is_same_file(file, row)
 
     def _has_catalogue_entry(self, row: FileRow) -> bool:
@@ -180,10 +180,10 @@ class Archiver:
         the file need not be uploaded. An entry counts even if this node lacks the key to decrypt
         it.
         """
-        return self.has(row) or entry_key(row) in self._catalogue.locked
+        return self.is_file_archived(row) or entry_key(row) in self._catalogue.locked
 
     def _files_to_upload(self) -> list[FileRow]:
-        return [row for row in self.behind() if not self._has_catalogue_entry(row)]
+        return [row for row in self.unarchived_closed_files() if not self._has_catalogue_entry(row)]
 
     def files(self) -> list[ArchivedFile]:
         """Return the binlog files that are completely archived as one object each, oldest first."""
@@ -192,18 +192,18 @@ class Archiver:
     def status(self) -> ArchiveStatus:
         files = self._catalogue.entries()
         return ArchiveStatus(
-            target=self._store.shown,
-            serving=self._serving,
-            archiving=self._leads(),
+            store_location=self._store.display_location,
+            serves_replicas=self._serving,
+            is_uploading_node=self._leads(),
             files=len(files),
-            files_behind=len(self.behind()),
-            oldest=files[0].row.served_name if files else "",
-            newest=files[-1].row.served_name if files else "",
+            files_behind=len(self.unarchived_closed_files()),
+            oldest_file_name=files[0].row.served_name if files else "",
+            newest_file_name=files[-1].row.served_name if files else "",
             last_success=self._last_success,
             error="; ".join(dict.fromkeys(self._failures.values())),
-            errors=self._errors,
+            error_count=self._errors,
             files_missing=self._count_missing_files(),
-            damaged=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
+            damage_messages=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
         )
 
     def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
@@ -261,7 +261,7 @@ class Archiver:
                 is_there_more = await step()
             except Exception as error:  # noqa: BLE001 - nothing of an archive ends the node
                 self._record_failure(what, error, backoff.delay)
-                await trio.sleep(backoff.next())
+                await trio.sleep(backoff.next_delay())
             else:
                 self._failures.pop(what, None)
                 backoff.reset()
@@ -269,7 +269,7 @@ class Archiver:
             # Update the backlog metrics only occasionally. Both need a pass over all binlog files,
             # which is too slow to repeat after each upload.
             if not is_there_more or trio.current_time() - self._measured_at >= POLL_SECONDS:
-                metrics.ARCHIVE_FILES_BEHIND.set(len(self.behind()))
+                metrics.ARCHIVE_FILES_BEHIND.set(len(self.unarchived_closed_files()))
                 self._note_end()
                 self._measured_at = trio.current_time()
 
@@ -286,17 +286,17 @@ class Archiver:
             await self._next_backlog_file(*last) if last is not None and self._leads() else None
         )
         if following is not None:
-            await self._archive(following)
+            await self._upload_binlog_file(following)
             return True
         behind = self._files_to_upload() if self._leads() else []
         if not behind:
-            return self._leads() and await self._join_pieces()
+            return self._leads() and await self._archive_file_from_pieces()
         if at is not None:
             # Read the catalogue again, because an earlier leader may have archived the file by now.
             await self.refresh()
             behind = self._files_to_upload()
         if behind:
-            await self._archive(behind[0])
+            await self._upload_binlog_file(behind[0])
         return bool(behind)
 
     async def _next_backlog_file(self, ordinal: int, readings: int) -> FileRow | None:
@@ -308,13 +308,13 @@ class Archiver:
         last uploaded entry has disappeared (as with an unmounted disk), or if another leader has
         already archived the next file.
         """
-        done = self._catalogue.entry(ordinal)
+        done = self._catalogue.get_whole_file(ordinal)
         row = self._log.state.file(ordinal + 1)
-        while row is not None and (row.cut_position or self.has(row)):
+        while row is not None and (row.cut_position or self.is_file_archived(row)):
             row = self._log.state.file(row.ordinal + 1)
         if done is None or row is None or not row.closed:
             return None
-        if await self._runner(self._store.size, done.entry_key) is None:
+        if await self._runner(self._store.size, done.catalogue_entry_key) is None:
             return None
         if await self._runner(self._store.size, entry_key(row)) is not None:
             return None
@@ -325,7 +325,7 @@ class Archiver:
             return None
         return row
 
-    async def _join_pieces(self) -> bool:
+    async def _archive_file_from_pieces(self) -> bool:
         """Archive one closed binlog file by joining the parts (pieces) that were uploaded while the
         file was open.
 
@@ -335,7 +335,7 @@ class Archiver:
         for file in self._catalogue.files():
             held = self._log.state.file(file.row.ordinal)
             is_left = held is None or held.cut_position
-            if file.pieces is not None and file.row.closed and is_left:
+            if file.open_file_pieces is not None and file.row.closed and is_left:
                 read = _PieceReader(file, self._store, self._runner)
                 await self._upload_and_catalogue(file.row, file.size, file.after, read)
                 return True
@@ -357,11 +357,11 @@ class Archiver:
         begun = self._readings_begun
         async with self._reading:
             if self._readings_ended <= begun:
-                await self._read()
+                await self._reload_catalogue()
         if self._not_read is not None:
             raise self._not_read
 
-    async def _read(self) -> None:
+    async def _reload_catalogue(self) -> None:
         self._readings_begun += 1
         try:
             found = await self._runner(self._catalogue.load)
@@ -369,7 +369,7 @@ class Archiver:
             self._not_read = error
         else:
             self._not_read = None
-            self._catalogue.take(found)
+            self._catalogue.update_cache(found)
             self._catalogue.read_at = trio.current_time()
         self._readings_ended = self._readings_begun
 
@@ -390,15 +390,16 @@ class Archiver:
                 exc_info=None if is_foreseen else error,
             )
 
-    async def _archive(self, row: FileRow) -> None:
+    async def _upload_binlog_file(self, row: FileRow) -> None:
         readings = self._readings_ended
         held = FileRow()
         held.CopyFrom(self._log.state.get_row_with_gtid_sets(row))
         after = get_gtids_at_end_of_file(self._log.state, row)
-        known = self._catalogue.entry(row.ordinal)
+        known = self._catalogue.get_whole_file(row.ordinal)
         if known is not None:
             raise ConflictError(
-                f"the catalogue entry {known.entry_key} in the archive {self._store.shown} "
+                f"the catalogue entry {known.catalogue_entry_key} in "
+                f"the archive {self._store.display_location} "
                 f"belongs to another file than this node's {held.served_name}"
             )
         try:
@@ -429,7 +430,9 @@ class Archiver:
         file = await upload.run(after, self._compression, self._leads)
         if file is None:
             return
-        file = replace(file, origin=Origin.of(self._log.state, row), notes=notes)
+        file = replace(
+            file, origin=RestoreMetadata.from_relay_state(self._log.state, row), notes=notes
+        )
         await self._write_catalogue_entry(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)
@@ -439,19 +442,21 @@ class Archiver:
         entry = file.encode()
         # Decode the catalogue entry again, so that this node caches exactly what other members will
         # read.
-        file = ArchivedFile.decode(entry, file.entry_key)
+        file = ArchivedFile.decode(entry, file.catalogue_entry_key)
         try:
-            await self._runner(self._store.put, file.entry_key, entry)
+            await self._runner(self._store.put, file.catalogue_entry_key, entry)
         except ConflictError:
             # The catalogue entry already exists, because an earlier leader wrote it or the reply to
             # our own earlier attempt was lost. Accept it if the binlog file's SHA-256 matches;
             # other fields may differ with the kingbus version or compression.
-            stored = await self._runner(self._store.get, file.entry_key, 0, ENTRY_BYTES_MAX)
-            found = ArchivedFile.decode(stored, file.entry_key)
+            stored = await self._runner(
+                self._store.get, file.catalogue_entry_key, 0, ENTRY_BYTES_MAX
+            )
+            found = ArchivedFile.decode(stored, file.catalogue_entry_key)
             if found.sha256 != file.sha256:
                 raise
             file = found
-        self._catalogue.take([(file.entry_key, file)])
+        self._catalogue.update_cache([(file.catalogue_entry_key, file)])
 
 
 def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
@@ -495,7 +500,7 @@ class _LogReader:
         # Pause between chunks to limit the load of archiving. The time spent uploading the previous
         # chunk is included in the calculation, so that a slow archive store is not slowed down
         # further.
-        await self._log.pacing.rest(self._began, size)
+        await self._log.pacing.pause_after_background_step(self._began, size)
         self._began = trio.current_time()
         with _translate_log_read_errors(self._name):
             found = await read_chunk(self._log, self._name, self._at, size)
@@ -510,7 +515,7 @@ class _PieceReader:
     was open.
     """
 
-    def __init__(self, file: ArchivedFile, store: Store, runner: Runner) -> None:
+    def __init__(self, file: ArchivedFile, store: Store, runner: ThreadRunner) -> None:
         self._file = file
         self._store = store
         self._runner = runner
@@ -519,7 +524,7 @@ class _PieceReader:
 
     async def __call__(self, size: int) -> bytes:
         while len(self._unread) < size:
-            self._unread += await self._runner(self._file.chunk, self._store, self._next)
+            self._unread += await self._runner(self._file.read_chunk, self._store, self._next)
             self._next += 1
         data = bytes(self._unread[:size])
         del self._unread[:size]

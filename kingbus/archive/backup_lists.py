@@ -15,12 +15,12 @@ from zlib import crc32
 
 from kingbus.archive.archived_file import ENTRY_PARSE_ERRORS
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedError, FormerKeyError, StoreError
+from kingbus.archive.errors import DamagedObjectError, FormerKeyError, StoreError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import FilteredReplica
 from kingbus.state.backups import BACKUPS_BYTES_MAX, Backup
-from kingbus.state.choice import decode_optional_gtid_set, encoded
+from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
 
 BACKUPS_KEY_PREFIX: Final = "backups/"
 UNKNOWN_BACKUPS_NAME: Final = "unknown-before-restore"
@@ -43,34 +43,36 @@ class BackupList:
     """All backups that were registered at one moment."""
 
     backups: Mapping[str, Backup]
-    identity: int
-    """The identity of the cluster that wrote the list; see `Origin.identity`."""
-    is_kept_current: bool
+    writer_cluster_identity: int
+    """The identity of the cluster that wrote the list; see `Origin.relay_identity_seed`."""
+    all_members_update_list: bool
     """Whether this archived list of backups can be trusted to be up to date. It is false while the
     cluster has a node of an older kingbus version, which would not update the list if it became the
     leader.
     """
-    filtered: tuple[FilteredReplica, ...] = ()
+    table_filtered_replicas: tuple[FilteredReplica, ...] = ()
     """The replicas that receive only some tables, and so must not become the source."""
 
     def encode(self) -> bytes:
         fields: dict[str, object] = {
-            "identity": f"{self.identity:016x}",
-            "kept_current": self.is_kept_current,
+            "identity": f"{self.writer_cluster_identity:016x}",
+            "kept_current": self.all_members_update_list,
             "backups": {
                 name: {"gtids": str(each.gtids), "time": each.time}
                 for name, each in sorted(self.backups.items())
             },
         }
-        if self.filtered:
-            fields["filtered_replicas"] = [_replica_to_json(each) for each in self.filtered]
+        if self.table_filtered_replicas:
+            fields["filtered_replicas"] = [
+                _replica_to_json(each) for each in self.table_filtered_replicas
+            ]
         return (
             json.dumps({**fields, "crc": _compute_json_checksum(fields)}, indent=1) + "\n"
         ).encode()
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
-        """Parse a stored list and verify its checksum. Raises DamagedError."""
+        """Parse a stored list and verify its checksum. Raises DamagedObjectError."""
         try:
             fields = json.loads(data)
             if fields.pop("crc") != _compute_json_checksum(fields):
@@ -80,12 +82,14 @@ class BackupList:
                     name: Backup(GtidSet.parse(each["gtids"]), int(each["time"]))
                     for name, each in fields["backups"].items()
                 },
-                identity=int(fields["identity"], 16),
-                is_kept_current=bool(fields["kept_current"]),
-                filtered=tuple(map(_replica_from_json, fields.get("filtered_replicas", ()))),
+                writer_cluster_identity=int(fields["identity"], 16),
+                all_members_update_list=bool(fields["kept_current"]),
+                table_filtered_replicas=tuple(
+                    map(_replica_from_json, fields.get("filtered_replicas", ()))
+                ),
             )
         except ENTRY_PARSE_ERRORS as error:
-            raise DamagedError(f"{key}: not a list of backups: {error}") from None
+            raise DamagedObjectError(f"{key}: not a list of backups: {error}") from None
 
 
 def _replica_to_json(replica: FilteredReplica) -> dict[str, object]:
@@ -102,7 +106,7 @@ def _replica_from_json(fields: Mapping[str, Any]) -> FilteredReplica:
         server_uuid=fields["server"],
         user=fields["user"],
         tables=fields["tables"],
-        since=encoded(GtidSet.parse(fields["since"])),
+        since=encode_optional_gtid_set(GtidSet.parse(fields["since"])),
     )
 
 
@@ -122,24 +126,24 @@ def next_backup_list_key(keys: list[str]) -> str:
     return f"{BACKUPS_KEY_PREFIX}{number + 1:010}.json"
 
 
-def read_backup_list(store: Store, key: str) -> BackupList | DamagedError:
-    """Read one backup list. If the list is unreadable, return a DamagedError instead of raising it.
-    Raises StoreError.
+def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
+    """Read one backup list. If the list is unreadable, return a DamagedObjectError instead of
+    raising it. Raises StoreError.
     """
     try:
         return read_with_retry_on_damage(
             lambda: store.get(key, 0, BACKUP_LIST_BYTES_MAX),
             lambda data: BackupList.decode(data, key),
         )
-    except DamagedError as error:
+    except DamagedObjectError as error:
         return error
     except FormerKeyError as error:
         # The backup list is encrypted with a key that this node no longer has. Report it as
         # damaged, so that the leader rewrites it from the Raft log with the current key.
-        return DamagedError(f"{key}: {error}")
+        return DamagedObjectError(f"{key}: {error}")
 
 
-def read_newest_backup_list(store: Store) -> BackupList | DamagedError | None:
+def read_newest_backup_list(store: Store) -> BackupList | DamagedObjectError | None:
     """Read the newest backup list, which is the valid one; return None if there is no list. Raises
     StoreError.
     """

@@ -21,10 +21,10 @@ from kingbus.archive.backup_lists import (
     next_backup_list_key,
     read_backup_list,
 )
-from kingbus.archive.errors import ArchiveError, ConflictError, DamagedError, StoreError
+from kingbus.archive.errors import ArchiveError, ConflictError, DamagedObjectError, StoreError
 from kingbus.archive.store import Store
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.relay.channel_log import ChannelLog
 
 BACKUP_LISTS_LOG_VERSION: Final = 11
@@ -53,7 +53,7 @@ class BackupMirror:
         *,
         log: ChannelLog,
         store: Store,
-        runner: Runner,
+        runner: ThreadRunner,
         leads: Callable[[], bool],
         lowest_version: Callable[[], int],
         has_former_key: Callable[[str], bool] = lambda _: False,
@@ -71,7 +71,7 @@ class BackupMirror:
         """
         self._compare_at = -math.inf
 
-    async def refresh(self) -> None:
+    async def sync_list_if_due(self) -> None:
         """On the leader, update the archive's list of registered backups if the backups have
         changed. Also recheck the list at regular intervals, because a delayed write from a former
         leader may have left a stale list.
@@ -81,10 +81,10 @@ class BackupMirror:
         elif trio.current_time() >= self._compare_at or self._written != self._build_current_list():
             await self.step()
 
-    async def changed(self) -> str:
+    async def sync_list_after_change(self) -> str:
         """Write the changed list to the archive before the change is confirmed to the client.
 
-        Returns "" on success, or a warning if the write failed and `refresh` has to retry.
+        Returns "" on success, or a warning if the write failed and `sync_list_if_due` has to retry.
         """
         reason = "the store does not answer"
         with trio.move_on_after(LIST_WRITE_WAIT_SECONDS_MAX):
@@ -106,40 +106,42 @@ class BackupMirror:
             if not self._log.state.has_identity:
                 return
             self._compare_at = -math.inf
-            keys, found = await self._read()
+            keys, found = await self._read_newest_backup_list()
             current = self._build_current_list()
             is_due = found != current or await self._runner(self._has_former_key, keys[-1])
             if is_due and self._leads():
                 try:
-                    await self._runner(self._write, current, keys)
+                    await self._runner(self._write_backup_list, current, keys)
                 except ConflictError:
                     # Another writer has just taken the next list number, probably a former leader
-                    # whose write arrived late. Reread the lists and try once more; `_read` raises
-                    # an error if the writer was another cluster.
-                    keys, _ = await self._read()
-                    await self._runner(self._write, current, keys)
+                    # whose write arrived late. Reread the lists and try once more;
+                    # `_read_newest_backup_list` raises an error if the writer was another cluster.
+                    keys, _ = await self._read_newest_backup_list()
+                    await self._runner(self._write_backup_list, current, keys)
             self._written = current
             self._compare_at = trio.current_time() + CATALOGUE_REFRESH_SECONDS
 
-    async def require_own(self) -> None:
+    async def require_list_from_this_cluster(self) -> None:
         """Raise an ArchiveError if another cluster wrote the archive's list of backups, because
         deleting files could then break backups that this cluster does not know.
 
         The check writes nothing, so that files can still be deleted from a full store.
         """
         async with self._lock:
-            await self._read()
+            await self._read_newest_backup_list()
 
     def _build_current_list(self) -> BackupList:
         state = self._log.state
         return BackupList(
             backups=state.backups,
-            identity=state.drawn_identity,
-            is_kept_current=self._lowest_version() >= BACKUP_LISTS_LOG_VERSION,
-            filtered=tuple(state.choice.filtered) if state.choice is not None else (),
+            writer_cluster_identity=state.drawn_identity,
+            all_members_update_list=self._lowest_version() >= BACKUP_LISTS_LOG_VERSION,
+            table_filtered_replicas=tuple(state.choice.filtered)
+            if state.choice is not None
+            else (),
         )
 
-    async def _read(self) -> tuple[list[str], BackupList | None]:
+    async def _read_newest_backup_list(self) -> tuple[list[str], BackupList | None]:
         """Return the object keys of all versions of the backup list in the archive, and the newest
         version, or None if it is missing or unreadable. Raises ConflictError if another cluster
         wrote that version.
@@ -148,16 +150,17 @@ class BackupMirror:
         if not keys:
             return keys, None
         found = await self._runner(read_backup_list, self._store, keys[-1])
-        if isinstance(found, DamagedError):
+        if isinstance(found, DamagedObjectError):
             return keys, None
-        if found.identity != self._log.state.drawn_identity:
+        if found.writer_cluster_identity != self._log.state.drawn_identity:
             raise ConflictError(
-                f"{keys[-1]} in the archive {self._store.shown} lists the backups of another "
+                f"{keys[-1]} in the archive {self._store.display_location} "
+                "lists the backups of another "
                 "cluster, so this cluster deletes no archived files there"
             )
         return keys, found
 
-    def _write(self, current: BackupList, earlier: list[str]) -> None:
+    def _write_backup_list(self, current: BackupList, earlier: list[str]) -> None:
         self._store.put(next_backup_list_key(earlier), current.encode())
         # Ignore failures to delete old lists, because deleting may be forbidden and old lists do no
         # harm.

@@ -10,8 +10,13 @@ from functools import partial
 
 from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, ENTRY_BYTES_MAX, ArchivedFile
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedError, FormerKeyError, StoreError
-from kingbus.archive.pieces import PIECES_KEY_PREFIX, Pieces, find_pieces, key_after_file_pieces
+from kingbus.archive.errors import DamagedObjectError, FormerKeyError, StoreError
+from kingbus.archive.pieces import (
+    PIECES_KEY_PREFIX,
+    BinlogPieceSet,
+    find_pieces,
+    key_after_file_pieces,
+)
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -19,18 +24,20 @@ from kingbus.relay.log_end import LogEnd, last_commit_second
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LoadedPieces:
+class PartialFileLoadResult:
     """The result of loading the parts (pieces) that were uploaded while a binlog file was open.
-    `file` is the file's new description, and `known` is the description that the node had cached
-    before.
+    `file` is the file's new description, and `previously_cached_file` is the description that the
+    node had cached before.
     """
 
     ordinal: int
     file: ArchivedFile | None
-    known: ArchivedFile | None
+    previously_cached_file: ArchivedFile | None
 
 
-LoadedObject = tuple[str, ArchivedFile | LoadedPieces | DamagedError | FormerKeyError | None]
+LoadedObject = tuple[
+    str, ArchivedFile | PartialFileLoadResult | DamagedObjectError | FormerKeyError | None
+]
 """One result of `Catalogue.load`: an object's key with its decoded content, its error, or None if
 the object was removed.
 """
@@ -78,7 +85,8 @@ class Catalogue:
             # Report an archive that is suddenly empty as unavailable. Otherwise replicas would be
             # told that their files are purged, and would not reconnect.
             raise StoreError(
-                f"the archive {self.store.shown} is empty, but it had {len(used)} files when this "
+                f"the archive {self.store.display_location} is empty, "
+                f"but it had {len(used)} files when this "
                 "node last read it",
                 hint="check that the archive's disk is mounted; if the archive was emptied "
                 "on purpose, restart the members",
@@ -97,7 +105,7 @@ class Catalogue:
                 continue
             try:
                 found.append((key, self.read_entry(key)))
-            except DamagedError as error:
+            except DamagedObjectError as error:
                 found.append((key, error))
             except FormerKeyError as error:
                 missing_keys.add(error.key_id)
@@ -106,8 +114,8 @@ class Catalogue:
         return found + self._load_pieces(entered.union(self._files))
 
     def read_entry(self, key: str) -> ArchivedFile:
-        """Read and parse one entry from the store, bypassing the cache. Raises DamagedError or
-        StoreError.
+        """Read and parse one entry from the store, bypassing the cache. Raises DamagedObjectError
+        or StoreError.
         """
         read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
         return read_with_retry_on_damage(read, partial(ArchivedFile.decode, key=key))
@@ -125,32 +133,41 @@ class Catalogue:
         found: list[LoadedObject] = []
         for ordinal in sorted({*before, *now}):
             known, pieces = before.get(ordinal), now.get(ordinal)
-            if known is not None and known.pieces is not None and ordinal > last:
-                pieces = self._add_unlisted_pieces(pieces, known.pieces)
-                if pieces == known.pieces:
+            if known is not None and known.open_file_pieces is not None and ordinal > last:
+                pieces = self._add_unlisted_pieces(pieces, known.open_file_pieces)
+                if pieces == known.open_file_pieces:
                     continue
             key = f"{PIECES_KEY_PREFIX}{ordinal:010}"
             try:
                 file = ArchivedFile.load_from_pieces(self.store, pieces, known) if pieces else None
-                found.append((key, LoadedPieces(ordinal=ordinal, file=file, known=known)))
-            except (DamagedError, FormerKeyError) as error:
+                found.append(
+                    (
+                        key,
+                        PartialFileLoadResult(
+                            ordinal=ordinal, file=file, previously_cached_file=known
+                        ),
+                    )
+                )
+            except (DamagedObjectError, FormerKeyError) as error:
                 found.append((key, error))
         return found
 
-    def _add_unlisted_pieces(self, listed: Pieces | None, known: Pieces) -> Pieces:
+    def _add_unlisted_pieces(
+        self, listed: BinlogPieceSet | None, known: BinlogPieceSet
+    ) -> BinlogPieceSet:
         """Return the uploaded parts (pieces) of an open binlog file. Previously known parts that
         the store's listing omits are checked individually and kept if they exist, because a listing
         can be incomplete.
         """
         if listed is None:
-            listed = Pieces(known.ordinal, known.name)
+            listed = BinlogPieceSet(known.ordinal, known.name)
         if listed.name != known.name:
             return listed
         needed = {piece for piece, _ in known.parts} - listed.all
-        there = [each for each in needed if self.store.size(known.key(each)) is not None]
-        return Pieces(known.ordinal, known.name, {*listed.all, *there}) if there else listed
+        there = [each for each in needed if self.store.size(known.object_key(each)) is not None]
+        return BinlogPieceSet(known.ordinal, known.name, {*listed.all, *there}) if there else listed
 
-    def take(self, found: Sequence[LoadedObject]) -> None:
+    def update_cache(self, found: Sequence[LoadedObject]) -> None:
         """Update this node's cached index of the archive with catalogue entries that `load` has
         read, or that this node has just uploaded.
         """
@@ -159,15 +176,15 @@ class Catalogue:
                 self.locked[key] = file
                 continue
             self.locked.pop(key, None)
-            if isinstance(file, DamagedError):
+            if isinstance(file, DamagedObjectError):
                 self.damaged[key] = str(file)
                 continue
             self.damaged.pop(key, None)
             self.corrupt.pop(key, None)
-            if isinstance(file, LoadedPieces):
+            if isinstance(file, PartialFileLoadResult):
                 # Discard the loaded result if this node uploaded more of the file during the load,
                 # because the result is then stale.
-                if self._in_pieces.get(file.ordinal) is file.known:
+                if self._in_pieces.get(file.ordinal) is file.previously_cached_file:
                     self.update_cached_pieces(file.ordinal, file.file)
             elif file is not None:
                 self._keys[key] = file.row.ordinal
@@ -177,7 +194,7 @@ class Catalogue:
                 ordinal = self._keys.pop(key)
                 # Compare the key before removing the file, because another cluster's catalogue
                 # entry may have the same file number.
-                if ordinal in self._files and self._files[ordinal].entry_key == key:
+                if ordinal in self._files and self._files[ordinal].catalogue_entry_key == key:
                     del self._files[ordinal]
 
     def require_keys(self) -> None:
@@ -209,7 +226,7 @@ class Catalogue:
     def __len__(self) -> int:
         return len(self._files)
 
-    def entry(self, ordinal: int) -> ArchivedFile | None:
+    def get_whole_file(self, ordinal: int) -> ArchivedFile | None:
         """Return the binlog file with this sequence number if it is completely archived as one
         object, and otherwise None.
         """
@@ -219,7 +236,7 @@ class Catalogue:
         """Return the binlog files that are completely archived as one object each, oldest first."""
         return [self._files[ordinal] for ordinal in sorted(self._files)]
 
-    def in_pieces(self, ordinal: int) -> ArchivedFile | None:
+    def get_partially_archived_file(self, ordinal: int) -> ArchivedFile | None:
         """Return the binlog file with this sequence number if it is so far archived only in parts
         (pieces), and otherwise None.
         """
@@ -261,7 +278,7 @@ class Catalogue:
             time=last_commit_second(file.row) if file is not None else 0,
         )
 
-    def before(self, row: FileRow) -> Iterator[ArchivedFile]:
+    def iter_preceding_files(self, row: FileRow) -> Iterator[ArchivedFile]:
         """Yield the archived files that directly precede this file, newest first, and stop at the
         first gap.
         """
@@ -269,7 +286,7 @@ class Catalogue:
         while (file := self.file(row.ordinal - 1)) is not None:
             # Stop if the archived file with the previous sequence number does not lead into this
             # file by GTID set and Raft log index. Such a file may come from another cluster.
-            if not file.is_before(row, previous) or file.row.last_index >= row.first_index:
+            if not file.is_continued_by(row, previous) or file.row.last_index >= row.first_index:
                 return
             yield file
-            row, previous = file.row, file.before
+            row, previous = file.row, file.gtids_before

@@ -14,10 +14,10 @@ import trio
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.extended_log import StateWithArchive
 from kingbus.archive.verify import (
-    Fault,
+    ArchiveFault,
     FileCheck,
     find_catalogue_faults,
     find_gap_before_local_log,
@@ -25,7 +25,7 @@ from kingbus.archive.verify import (
     was_deleted_or_replaced,
 )
 from kingbus.binlog.gtid import GtidSet
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.relay.channel_log import ChannelLog
 
 PART_SECONDS: Final = 5.0
@@ -35,7 +35,7 @@ exceed this time.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PartCheckResult:
+class ChunkVerificationResult:
     """The result of one verification request. `next_chunk` is where the next request continues, or
     None at the end of the file.
     """
@@ -57,7 +57,7 @@ class ArchiveChecks:
         *,
         log: ChannelLog,
         catalogue: Catalogue,
-        runner: Runner,
+        runner: ThreadRunner,
         refresh: Callable[[], Awaitable[None]],
     ) -> None:
         self._log = log
@@ -85,7 +85,7 @@ class ArchiveChecks:
         complete = (name for name, each in backups.items() if purged and each.contains(purged))
         return next(complete, None)
 
-    async def files(self) -> tuple[list[ArchivedFile], list[Fault]]:
+    async def files(self) -> tuple[list[ArchivedFile], list[ArchiveFault]]:
         """Return the archived files and the faults found in the catalogue. Raises StoreError."""
         async with self._one:
             await self._refresh()
@@ -93,7 +93,7 @@ class ArchiveChecks:
             files = self._catalogue.files()
             return files, [*faults, *find_gap_before_local_log(files, self._log.state.files)]
 
-    async def check(self, name: str, chunk: int) -> PartCheckResult | None:
+    async def check(self, name: str, chunk: int) -> ChunkVerificationResult | None:
         """Verify part of a file, starting at this chunk; return None if the file or chunk does not
         exist.
 
@@ -101,36 +101,36 @@ class ArchiveChecks:
         """
         async with self._one:
             file = index_files_by_name(self._catalogue.files()).get(name)
-            if file is None or chunk > len(file.chunks):
+            if file is None or chunk > len(file.stored_chunk_sizes):
                 return None
             running = self._running
             if running is None or running.file != file or running.next_chunk != chunk:
                 running = self._running = FileCheck(file, next_chunk=chunk)
             return await self._verify_next_chunks(running)
 
-    async def _verify_next_chunks(self, running: FileCheck) -> PartCheckResult:
+    async def _verify_next_chunks(self, running: FileCheck) -> ChunkVerificationResult:
         size, end = 0, trio.current_time() + PART_SECONDS
         try:
             while not running.is_done and (not size or trio.current_time() < end):
                 size += await self._runner(running.read, self._catalogue)
-        except (DamagedError, StoreError) as error:
+        except (DamagedObjectError, StoreError) as error:
             self._running = None
             await self._refresh()
             if was_deleted_or_replaced(self._catalogue, running.file):
                 is_there = running.file.row.served_name in index_files_by_name(
                     self._catalogue.files()
                 )
-                return PartCheckResult(size=size, next_chunk=0 if is_there else None)
+                return ChunkVerificationResult(size=size, next_chunk=0 if is_there else None)
             if isinstance(error, StoreError):
                 raise
             # Remember the damage only for a binlog file that is archived as a single object. A file
             # that is still open is archived as small temporary objects, which are soon replaced.
-            if running.file.pieces is None:
-                key = running.file.entry_key
+            if running.file.open_file_pieces is None:
+                key = running.file.catalogue_entry_key
                 self._catalogue.corrupt[key] = f"{error} (its entry is {key})"
-            return PartCheckResult(size=size, problem=str(error))
+            return ChunkVerificationResult(size=size, problem=str(error))
         if running.is_done:
-            self._catalogue.corrupt.pop(running.file.entry_key, None)
-        return PartCheckResult(
+            self._catalogue.corrupt.pop(running.file.catalogue_entry_key, None)
+        return ChunkVerificationResult(
             size=size, next_chunk=None if running.is_done else running.next_chunk
         )

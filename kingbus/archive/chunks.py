@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 import zstandard
 
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import DamagedObjectError, StoreError
 
 CHUNK_BYTES: Final = 4 << 20
 """The uncompressed size of a chunk. Each chunk is compressed separately, so that reading can begin
@@ -21,7 +21,7 @@ COMPRESSION_SUFFIXES: Final = {"none": "", "zstd": ".zst"}
 _T = TypeVar("_T")
 
 
-def pack(chunk: bytes, compression: str) -> bytes:
+def compress_chunk(chunk: bytes, compression: str) -> bytes:
     """Compress a chunk for the store, unless `compression` is "none"."""
     if compression == "none":
         return chunk
@@ -29,21 +29,23 @@ def pack(chunk: bytes, compression: str) -> bytes:
 
 
 def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
-    """Decompress a stored chunk. Raises DamagedError if the result does not have `size` bytes."""
+    """Decompress a stored chunk. Raises DamagedObjectError if the result does not have `size`
+    bytes.
+    """
     try:
         chunk = data
         if compression != "none":
             # zstd ignores `max_output_size` if the frame states its own size, so check that size
             # first.
             if (stated := zstandard.frame_content_size(data)) > CHUNK_BYTES:
-                raise DamagedError(
+                raise DamagedObjectError(
                     f"a chunk of an archived binlog file declares {stated} bytes instead of {size}"
                 )
             chunk = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES)
     except zstandard.ZstdError as error:
-        raise DamagedError(f"a compressed chunk cannot be read: {error}") from error
+        raise DamagedObjectError(f"a compressed chunk cannot be read: {error}") from error
     if len(chunk) != size:
-        raise DamagedError(
+        raise DamagedObjectError(
             f"a chunk of an archived binlog file has {len(chunk)} bytes instead of {size}"
         )
     return chunk
@@ -52,19 +54,19 @@ def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
 def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
     """Call `read` and return `use(data)`. If `use` reports damage, read the data once more.
 
-    Raises DamagedError if both reads gave the same bytes. Raises StoreError if they differ and both
-    are unusable, because then the transfer is faulty rather than the stored object.
+    Raises DamagedObjectError if both reads gave the same bytes. Raises StoreError if they differ
+    and both are unusable, because then the transfer is faulty rather than the stored object.
     """
     data = read()
     try:
         return use(data)
-    except DamagedError as error:
+    except DamagedObjectError as error:
         again = read()
         if again == data:
             raise
         try:
             return use(again)
-        except DamagedError:
+        except DamagedObjectError:
             raise StoreError(
                 "two readings of the same archive object returned different bytes, so the "
                 f"transfer is faulty: {error}"

@@ -14,13 +14,13 @@ from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.crc import crc32
 from kingbus.security.secrets import ClusterSecret
 
 ENCRYPTED_OBJECT_MAGIC: Final = b"\x89KBARC1\n"
-HEADER_BYTES: Final = 36
-BLOCK_BYTES: Final = 64 << 10
+ENCRYPTION_HEADER_BYTES: Final = 36
+PLAINTEXT_BLOCK_BYTES: Final = 64 << 10
 """The plaintext size of a block. The last block of an object is always shorter, and may be
 empty.
 """
@@ -28,7 +28,7 @@ _BLOCK_OVERHEAD_BYTES: Final = 17
 """The overhead of an encrypted block: the authentication tag, and one byte that marks the last
 block.
 """
-STORED_BLOCK_BYTES: Final = BLOCK_BYTES + _BLOCK_OVERHEAD_BYTES
+STORED_BLOCK_BYTES: Final = PLAINTEXT_BLOCK_BYTES + _BLOCK_OVERHEAD_BYTES
 _HEADER_KEY_ID_SLICE: Final = slice(8, 16)
 _HEADER_CRC_OFFSET: Final = 32
 
@@ -38,18 +38,18 @@ def is_encrypted(start: bytes) -> bool:
     damaged.
     """
     return start.startswith(ENCRYPTED_OBJECT_MAGIC) or _has_valid_header_crc(
-        ENCRYPTED_OBJECT_MAGIC + start[len(ENCRYPTED_OBJECT_MAGIC) : HEADER_BYTES]
+        ENCRYPTED_OBJECT_MAGIC + start[len(ENCRYPTED_OBJECT_MAGIC) : ENCRYPTION_HEADER_BYTES]
     )
 
 
 def read_key_id(start: bytes, name: str) -> str:
     """Return the id of the encryption key from an object's header.
 
-    Raises DamagedError if the header's checksum is wrong, so that damage is not mistaken for an
-    unknown key.
+    Raises DamagedObjectError if the header's checksum is wrong, so that damage is not mistaken for
+    an unknown key.
     """
     if not _has_valid_header_crc(start):
-        raise DamagedError(
+        raise DamagedObjectError(
             f"{name}: the encryption header of this archive object is damaged (wrong checksum)"
         )
     return start[_HEADER_KEY_ID_SLICE].hex()
@@ -57,12 +57,14 @@ def read_key_id(start: bytes, name: str) -> str:
 
 def plaintext_size(stored: int) -> int:
     """Return the plaintext size of an encrypted object that occupies `stored` bytes."""
-    blocks, rest = divmod(max(0, stored - HEADER_BYTES), STORED_BLOCK_BYTES)
-    return blocks * BLOCK_BYTES + max(0, rest - _BLOCK_OVERHEAD_BYTES)
+    blocks, rest = divmod(max(0, stored - ENCRYPTION_HEADER_BYTES), STORED_BLOCK_BYTES)
+    return blocks * PLAINTEXT_BLOCK_BYTES + max(0, rest - _BLOCK_OVERHEAD_BYTES)
 
 
 def _has_valid_header_crc(start: bytes) -> bool:
-    return start[_HEADER_CRC_OFFSET:HEADER_BYTES] == crc32(start[:_HEADER_CRC_OFFSET]).to_bytes(4)
+    return start[_HEADER_CRC_OFFSET:ENCRYPTION_HEADER_BYTES] == crc32(
+        start[:_HEADER_CRC_OFFSET]
+    ).to_bytes(4)
 
 
 def _derive_key(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
@@ -82,29 +84,31 @@ class ObjectCipher:
         """Create the cipher for a new object. `start` must contain at least the plaintext of the
         first block.
         """
-        named = name.encode() + b"\0" + start[:BLOCK_BYTES]
+        named = name.encode() + b"\0" + start[:PLAINTEXT_BLOCK_BYTES]
         object_id = hmac.digest(_derive_key(key, b"object id", 32), named, "sha256")[:16]
         fields = ENCRYPTED_OBJECT_MAGIC + bytes.fromhex(key.key_id) + object_id
         return cls(key, name, fields + crc32(fields).to_bytes(4))
 
     def encrypt(self, number: int, content: bytes) -> bytes:
-        """Encrypt one block. A block shorter than `BLOCK_BYTES` is marked as the object's last."""
-        is_last = len(content) < BLOCK_BYTES
+        """Encrypt one block. A block shorter than `PLAINTEXT_BLOCK_BYTES` is marked as the object's
+        last.
+        """
+        is_last = len(content) < PLAINTEXT_BLOCK_BYTES
         return self._siv.encrypt(bytes([is_last]) + content, self._associated_data(number))
 
     def decrypt(self, numbers: range, stored: bytes) -> bytes:
         """Decrypt the blocks with these numbers, stopping after the object's last block. Raises
-        DamagedError.
+        DamagedObjectError.
         """
         found, left = [], memoryview(stored)
         for number in numbers:
             block, left = left[:STORED_BLOCK_BYTES], left[STORED_BLOCK_BYTES:]
             if len(block) < _BLOCK_OVERHEAD_BYTES:
-                raise DamagedError(f"{self._name} is cut off before block {number}")
+                raise DamagedObjectError(f"{self._name} is cut off before block {number}")
             try:
                 opened = self._siv.decrypt(block, self._associated_data(number))
             except InvalidTag:
-                raise DamagedError(
+                raise DamagedObjectError(
                     f"{self._name}: block {number} is not what was archived (the encrypted block "
                     "failed authentication)"
                 ) from None
@@ -127,15 +131,17 @@ class ObjectEncryptor:
         self._number = 0
         self._rest = b""
 
-    def add(self, content: bytes, *, is_end: bool = False) -> bytes:
+    def encrypt_next_part(self, content: bytes, *, is_end: bool = False) -> bytes:
         """Add plaintext, and return the encrypted bytes of all blocks that are now complete."""
         content, stored = self._rest + content, []
-        end = (len(content) // BLOCK_BYTES + is_end) * BLOCK_BYTES
-        for at in range(0, end, BLOCK_BYTES):
+        end = (len(content) // PLAINTEXT_BLOCK_BYTES + is_end) * PLAINTEXT_BLOCK_BYTES
+        for at in range(0, end, PLAINTEXT_BLOCK_BYTES):
             if self._cipher is None:
                 self._cipher = ObjectCipher.for_new_object(self._key, self._name, content)
                 stored.append(self._cipher.header)
-            stored.append(self._cipher.encrypt(self._number, content[at : at + BLOCK_BYTES]))
+            stored.append(
+                self._cipher.encrypt(self._number, content[at : at + PLAINTEXT_BLOCK_BYTES])
+            )
             self._number += 1
         self._rest = content[end:]
         return b"".join(stored)

@@ -32,17 +32,17 @@ from kingbus.archive.keep_policy import (
     RetentionLimits,
     RetentionReason,
     explain_over_limit,
-    outdated,
+    select_files_to_delete,
 )
 from kingbus.archive.pieces import PIECES_KEY_PREFIX, find_pieces
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.state.recoveries import list_recovery_retention_needs
+from kingbus.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.state.retention import RetentionClock
 
-POLL_SECONDS: Final = 5.0
+CLEANUP_POLL_SECONDS: Final = 5.0
 OBJECT_DELETION_DELAY_SECONDS: Final = 2 * CATALOGUE_REFRESH_SECONDS + 5
 """The delay between removing a binlog file from the archive's catalogue and deleting the file's
 data. The delay lets all cluster members reload the catalogue, so that none starts to read the file.
@@ -65,7 +65,7 @@ CLEANUP_INTERVAL_SECONDS: Final = 86400.0
 _log = get_logger("archive")
 
 
-class _GracePeriods:
+class _DeletionGracePeriods:
     """Tracks which binlog files were removed from the archive's catalogue at least
     `OBJECT_DELETION_DELAY_SECONDS` ago, so that their data can be deleted safely.
 
@@ -83,7 +83,7 @@ class _GracePeriods:
         number) pairs. Each delay covers all binlog files with a lower sequence number.
         """
 
-    def note(self, oldest: int, now: float) -> None:
+    def update_for_oldest_file(self, oldest: int, now: float) -> None:
         """Start a deletion delay for the binlog files that were just removed from the archive's
         catalogue, and expire the delays that have ended.
 
@@ -114,7 +114,7 @@ class ArchiveCleaner:
         *,
         log: ChannelLog,
         catalogue: Catalogue,
-        runner: Runner,
+        runner: ThreadRunner,
         leads: Callable[[], bool],
         refresh: Callable[[], Awaitable[None]],
         read: Callable[[], Awaitable[set[str] | None]],
@@ -138,7 +138,7 @@ class ArchiveCleaner:
         self._excess_since = 0.0
         self._next_poll_at = 0.0
         self._next_abort_at = 0.0
-        self._grace = _GracePeriods()
+        self._grace = _DeletionGracePeriods()
         self._swept_before = 0
         """Since becoming the leader, this node has deleted the archived data of all binlog files
         with a lower sequence number.
@@ -146,7 +146,7 @@ class ArchiveCleaner:
         self._swept_at = -math.inf
 
     @property
-    def lasting_over_limit_reason(self) -> OverLimitReport | None:
+    def persistent_over_limit_report(self) -> OverLimitReport | None:
         """The reason why the archive exceeds its age or size limit, once the excess has lasted
         `OVER_LIMIT_REPORT_SECONDS`; otherwise None. Always None on a Raft follower, because only
         the leader deletes files.
@@ -165,7 +165,7 @@ class ArchiveCleaner:
         """
         if trio.current_time() >= self._next_poll_at:
             is_held_up = await self.step()
-            pause = CATALOGUE_REFRESH_SECONDS if is_held_up else POLL_SECONDS
+            pause = CATALOGUE_REFRESH_SECONDS if is_held_up else CLEANUP_POLL_SECONDS
             self._next_poll_at = trio.current_time() + pause
 
     async def step(self) -> bool:
@@ -227,7 +227,7 @@ class ArchiveCleaner:
         dropped = 0
         for prefix in (FILES_KEY_PREFIX, PIECES_KEY_PREFIX, CATALOGUE_KEY_PREFIX):
             dropped += await self._runner(
-                self._store.drop_unfinished, prefix, ABANDONED_UPLOAD_AGE_SECONDS
+                self._store.abort_stale_uploads, prefix, ABANDONED_UPLOAD_AGE_SECONDS
             )
         self._next_abort_at = trio.current_time() + CLEANUP_INTERVAL_SECONDS
         if dropped:
@@ -247,13 +247,13 @@ class ArchiveCleaner:
         if self._recovery_needing_oldest(files):
             return []
         decide = partial(
-            outdated,
+            select_files_to_delete,
             files,
             self._keep,
             first_held=state.files[0].ordinal,
             read=read,
             backups=list(state.backups.values()),
-            given_up=state.given_up,
+            given_up=state.accepted_lost_gtids,
             now=now,
         )
         return await self._runner(decide)
@@ -262,7 +262,7 @@ class ArchiveCleaner:
         """Return the name of an active point-in-time recovery that needs the oldest archived binlog
         file, which must therefore not be deleted. Return "" if there is no such recovery.
         """
-        needs = list_recovery_retention_needs(
+        needs = iter_files_needed_by_recoveries(
             self._log.state.users, [each.row for each in files[:1]], 0
         )
         return next((need.replica for need in needs), "")
@@ -289,7 +289,7 @@ class ArchiveCleaner:
             first_held=state.files[0].ordinal,
             read=read or (),
             backups=state.backups,
-            given_up=state.given_up,
+            given_up=state.accepted_lost_gtids,
             obstacle=obstacle,
             now=now,
         )
@@ -302,8 +302,8 @@ class ArchiveCleaner:
         for file in files[:ENTRY_DELETIONS_PER_ROUND]:
             if not self._leads():
                 return
-            await self._runner(self._store.delete, file.entry_key)
-            self._catalogue.take([(file.entry_key, None)])
+            await self._runner(self._store.delete, file.catalogue_entry_key)
+            self._catalogue.update_cache([(file.catalogue_entry_key, None)])
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
@@ -313,7 +313,7 @@ class ArchiveCleaner:
         """
         files = self._catalogue.entries()
         oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
-        self._grace.note(oldest, trio.current_time())
+        self._grace.update_for_oldest_file(oldest, trio.current_time())
 
     async def _delete_orphaned_objects(self) -> None:
         await self._require_own()
@@ -339,7 +339,7 @@ class ArchiveCleaner:
         """List the keys of all stored files and pieces, each with the name of its binlog file."""
         found = {key: _binlog_name_from_key(key) for key in self._store.names(FILES_KEY_PREFIX)}
         for pieces in find_pieces(self._store.names(PIECES_KEY_PREFIX)):
-            found |= {pieces.key(piece): pieces.name for piece in pieces.all}
+            found |= {pieces.object_key(piece): pieces.name for piece in pieces.all}
         return found
 
     def _orphaned_objects(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:

@@ -33,21 +33,21 @@ class DirectoryStore:
         """
 
     @property
-    def shown(self) -> str:
+    def display_location(self) -> str:
         return str(self._path)
 
     def size(self, key: str) -> int | None:
         try:
-            return self._file(key).stat().st_size
+            return self._path_for_key(key).stat().st_size
         except FileNotFoundError:
             # Check that the disk is mounted, because otherwise all objects would count as deleted.
             self._require_mounted()
             return None
         except OSError as error:
-            raise _store_error(self._file(key), error) from error
+            raise _store_error(self._path_for_key(key), error) from error
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
-        path = self._file(key)
+        path = self._path_for_key(key)
         try:
             with path.open("rb") as opened:
                 opened.seek(start)
@@ -65,7 +65,7 @@ class DirectoryStore:
         upload.finish()
 
     def upload(self, key: str) -> "DirectoryUpload":
-        path = self._file(key)
+        path = self._path_for_key(key)
         try:
             self._require_mounted()
             # Members that run as different users share the directory through its group.
@@ -75,7 +75,7 @@ class DirectoryStore:
             raise _store_error(path, error) from error
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        folder = self._file(prefix)
+        folder = self._path_for_key(prefix)
         try:
             self._require_mounted()
             if not folder.is_dir():
@@ -92,12 +92,12 @@ class DirectoryStore:
 
     def delete(self, key: str) -> None:
         try:
-            self._file(key).unlink(missing_ok=True)
+            self._path_for_key(key).unlink(missing_ok=True)
         except OSError as error:
-            raise _store_error(self._file(key), error) from error
+            raise _store_error(self._path_for_key(key), error) from error
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
-        folder, oldest = self._file(prefix), time.time() - older_than_seconds
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
+        folder, oldest = self._path_for_key(prefix), time.time() - older_than_seconds
         dropped = 0
         try:
             if not folder.is_dir():
@@ -120,14 +120,14 @@ class DirectoryStore:
             raise StoreError(f"{self._path} does not exist")
         # Iterate over a copy, because other threads add to the set.
         for prefix in tuple(self._seen):
-            if not self._file(prefix).is_dir():
+            if not self._path_for_key(prefix).is_dir():
                 raise StoreError(
-                    f"{self._file(prefix)} is no longer there",
+                    f"{self._path_for_key(prefix)} is no longer there",
                     hint="Check that the archive's disk is mounted; if the directory was "
                     "deleted on purpose, create it again.",
                 )
 
-    def _file(self, key: str) -> Path:
+    def _path_for_key(self, key: str) -> Path:
         return self._path / key
 
 
@@ -174,7 +174,7 @@ class DirectoryUpload:
             with self._partial.open("r+b") as opened:
                 opened.truncate(self._at)
                 os.fsync(opened.fileno())
-            self._name()
+            self._rename_to_final_name()
             sync_directory(self._path.parent)
         except FileExistsError:
             self._partial.unlink(missing_ok=True)
@@ -182,7 +182,7 @@ class DirectoryUpload:
         except OSError as error:
             raise _store_error(self._path, error) from error
 
-    def _name(self) -> None:
+    def _rename_to_final_name(self) -> None:
         """Give the `.partial` file its final name. Raises FileExistsError if that name is taken."""
         try:
             os.link(self._partial, self._path)

@@ -3,8 +3,8 @@ and then from the node's local files.
 
 For each binlog dump (the stream of events to a replica), this module decides whether the archive is
 needed. It retries while the archive's storage is unavailable, and chooses the replica's error if
-the retries fail. It implements `server_context.Dumper` by wrapping the dumper for local files, and
-must not depend on connections or statements.
+the retries fail. It implements `server_context.BinlogDumpRunner` by wrapping the dumper for local
+files, and must not depend on connections or statements.
 """
 
 import math
@@ -19,14 +19,14 @@ import trio
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.extended_log import LogWithArchive, StateWithArchive
 from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.log import get_logger
 from kingbus.mysql import errors
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.ended_log import PointInTimeState
@@ -36,7 +36,7 @@ from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRe
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.start import DumpStart
 from kingbus.replicas.dump.start_search import ServedIdentity
-from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.state.gaps import purged_before_first_file
 
@@ -75,9 +75,9 @@ class ArchiveDumper:
         *,
         log: ChannelLog,
         catalogue: Catalogue,
-        runner: Runner,
+        runner: ThreadRunner,
         refresh: Callable[[], Awaitable[None]],
-        dumper: Dumper,
+        dumper: BinlogDumpRunner,
         identity: ServedIdentity,
         dumps_max: int = ARCHIVE_DUMPS_MAX,
         retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS,
@@ -97,7 +97,7 @@ class ArchiveDumper:
 
     def files(self) -> list[FileRow]:
         """Return the archived files in which a dump may start, oldest first."""
-        return [file.row for file in self.state.archived()]
+        return [file.row for file in self.state.contiguous_archived_files()]
 
     def purged(self) -> GtidSet:
         """Return the GTIDs that are neither in the archive nor in the relay's local binlog
@@ -109,7 +109,9 @@ class ArchiveDumper:
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
         if request.tables is not None:
-            request = replace(request, second_reader=partial(self._open_log_with_archive, request))
+            request = replace(
+                request, open_second_log_reader=partial(self._open_log_with_archive, request)
+            )
         if not await self._needs_archive(request):
             with self._translate_archive_errors():
                 await self._dumper(request, sink=sink, progress=progress)
@@ -128,9 +130,9 @@ class ArchiveDumper:
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
         def passed() -> None:
-            progress.is_outside_log = False
+            progress.needs_no_local_log_file = False
 
-        progress.is_outside_log = True
+        progress.needs_no_local_log_file = True
         log = self._open_log_with_archive(request, passed)
         with self._translate_archive_errors():
             await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
@@ -142,7 +144,7 @@ class ArchiveDumper:
             self._log,
             self._catalogue,
             refresh=partial(self._with_retries, self._refresh, request),
-            fetch=partial(self._fetch, request),
+            fetch=partial(self._fetch_archived_chunk, request),
             passed=passed,
         )
 
@@ -152,13 +154,13 @@ class ArchiveDumper:
             yield
         except StoreError as error:
             raise _build_retryable_error(f"the archive cannot be reached: {error}") from error
-        except DamagedError as error:
+        except DamagedObjectError as error:
             _log.error("the archive is damaged", error=error.explain())
             raise refused(errors.fatal_dump_error(f"the archive is damaged: {error}")) from error
         except DumpRefusedError as error:
-            raise self._error_to_send(error) from None
+            raise self._make_purge_error_retryable(error) from None
 
-    def _error_to_send(self, error: DumpRefusedError) -> DumpRefusedError:
+    def _make_purge_error_retryable(self, error: DumpRefusedError) -> DumpRefusedError:
         """Choose the error for a replica whose binlog file was purged from the node while the
         replica was reading it.
 
@@ -215,8 +217,8 @@ class ArchiveDumper:
         # A replica need not have the transactions that an operator declared lost with `kingbus
         # source give-up`. A point-in-time recovery does need them, because it may restore to a time
         # before that command.
-        given_up = state.given_up if request.end is None else GtidSet()
-        if isinstance(request.gtid_set, Position):
+        given_up = state.accepted_lost_gtids if request.end is None else GtidSet()
+        if isinstance(request.gtid_set, MariadbGtidPosition):
             return needs_events_before_file(request.gtid_set, state.files[0], state, given_up)
         return not request.gtid_set.contains(purged_before_first_file(state).subtract(given_up))
 
@@ -239,9 +241,11 @@ class ArchiveDumper:
         held = self._log.state.files
         return isinstance(found, DumpStart) and found.file.ordinal < held[0].ordinal
 
-    async def _fetch(self, request: DumpRequest, file: ArchivedFile, number: int) -> bytes:
+    async def _fetch_archived_chunk(
+        self, request: DumpRequest, file: ArchivedFile, number: int
+    ) -> bytes:
         async def once() -> bytes:
-            return await self._runner(file.chunk, self._catalogue.store, number)
+            return await self._runner(file.read_chunk, self._catalogue.store, number)
 
         return await self._with_retries(once, request)
 
@@ -259,7 +263,7 @@ class ArchiveDumper:
                 metrics.ARCHIVE_ERRORS.inc()
                 if trio.current_time() + backoff.delay > give_up_at:
                     raise
-            await trio.sleep(backoff.next())
+            await trio.sleep(backoff.next_delay())
 
 
 def _build_retryable_error(why: str) -> DumpRefusedError:

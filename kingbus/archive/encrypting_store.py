@@ -16,8 +16,8 @@ from kingbus.archive.archived_file import CATALOGUE_KEY_PREFIX, FILES_KEY_PREFIX
 from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX
 from kingbus.archive.chunks import read_with_retry_on_damage
 from kingbus.archive.cipher import (
-    BLOCK_BYTES,
-    HEADER_BYTES,
+    ENCRYPTION_HEADER_BYTES,
+    PLAINTEXT_BLOCK_BYTES,
     STORED_BLOCK_BYTES,
     ObjectCipher,
     ObjectEncryptor,
@@ -28,7 +28,7 @@ from kingbus.archive.cipher import (
 from kingbus.archive.errors import (
     ArchiveKeyError,
     ConflictError,
-    DamagedError,
+    DamagedObjectError,
     FormerKeyError,
     StoreError,
 )
@@ -53,7 +53,7 @@ _ALWAYS_ENCRYPTED_TEXT: Final = b"This archive was empty when it got its first k
 
 class EncryptingStore:
     """A `store.Store` that encrypts the objects of another store. `get` may also raise
-    DamagedError.
+    DamagedObjectError.
 
     Without `keys` it writes plaintext, or refuses to write if the archive is encrypted. `origin`
     names the source of the keys in error messages. `reads_clear` allows or forbids reading
@@ -92,14 +92,14 @@ class EncryptingStore:
 
     def key_id_of(self, key: str) -> str | None:
         """Return the id of an object's encryption key: empty if the object is unencrypted, None if
-        it does not exist. Raises DamagedError.
+        it does not exist. Raises DamagedObjectError.
         """
         header = self._read_object_header(key)
         if header is None:
             return None
         return read_key_id(header, key) if is_encrypted(header) else ""
 
-    def has_former_key(self, key: str) -> bool:
+    def is_not_under_current_key(self, key: str) -> bool:
         """Return whether an object was written with anything other than the archive's current
         key.
         """
@@ -114,7 +114,10 @@ class EncryptingStore:
         # Cache whether the archive was encrypted from its start, in case the marker object that
         # says so is removed later.
         self._was_always_encrypted()
-        held, names = self._key(current).key_ids, self._store.names(CATALOGUE_KEY_PREFIX)
+        held, names = (
+            self._require_encryption_key(current).key_ids,
+            self._store.names(CATALOGUE_KEY_PREFIX),
+        )
         if set(self.used_key_ids()).issubset(held):
             # This node has every encryption key, so only unencrypted objects can be a problem.
             # Encryption is never switched off again, so it is enough to check the metadata object
@@ -124,9 +127,9 @@ class EncryptingStore:
             names += self._store.names(PIECES_KEY_PREFIX)
         for name in names:
             # Ignore damaged entries here, because the catalogue reports them.
-            with suppress(DamagedError):
+            with suppress(DamagedObjectError):
                 if key_id := self.key_id_of(name):
-                    self._key(key_id)
+                    self._require_encryption_key(key_id)
                 elif key_id is not None:
                     self._require_plaintext_allowed(name)
 
@@ -138,7 +141,7 @@ class EncryptingStore:
         """
         keys, markers = self.keys, self._list_key_markers()
         number, newest = max(markers, default=(0, ""))
-        current = self._key(newest) if newest else None
+        current = self._require_encryption_key(newest) if newest else None
         if keys is None or any(key_id == keys.key_id for _, key_id in markers):
             return current
         if current is None and (obstacle := self.obstacle()):
@@ -153,11 +156,11 @@ class EncryptingStore:
                 self._store.put(_ALWAYS_ENCRYPTED_MARKER, _ALWAYS_ENCRYPTED_TEXT)
         # If two members start at once with different keys, only the member whose key became current
         # may continue.
-        return self._key(self.current_key_id() or keys.key_id)
+        return self._require_encryption_key(self.current_key_id() or keys.key_id)
 
-    def _key(self, key_id: str) -> ClusterSecret:
+    def _require_encryption_key(self, key_id: str) -> ClusterSecret:
         keys = self.keys
-        if keys is not None and (found := keys.chosen(key_id)) is not None:
+        if keys is not None and (found := keys.with_current_key(key_id)) is not None:
             return found
         if keys is not None and self.current_key_id() in keys.key_ids:
             raise FormerKeyError(str(self.missing_key_error(key_id)), key_id)
@@ -168,7 +171,8 @@ class EncryptingStore:
         keys = self.keys
         has = "is not set" if keys is None else f"has only {', '.join(keys.key_ids)}"
         return ArchiveKeyError(
-            f"the archive {self.shown} is encrypted with key {key_id}, but {self._origin} {has}"
+            f"the archive {self.display_location} is encrypted "
+            f"with key {key_id}, but {self._origin} {has}"
         )
 
     def _was_always_encrypted(self) -> bool:
@@ -180,17 +184,19 @@ class EncryptingStore:
     def _require_plaintext_allowed(self, key: str) -> None:
         if self._reads_clear is None and self._was_always_encrypted():
             raise ArchiveKeyError(
-                f"{key} in {self.shown} is not encrypted, although the archive was from its start",
+                f"{key} in {self.display_location} is not encrypted, "
+                "although the archive was from its start",
                 hint="find out who wrote it; if you trust it, set archive.encrypt.read-clear: true",
             )
         if self._reads_clear is False:
             raise ArchiveKeyError(
-                f"{key} in {self.shown} is not encrypted, and archive.encrypt.read-clear is false"
+                f"{key} in {self.display_location} is not encrypted, "
+                "and archive.encrypt.read-clear is false"
             )
 
     def _read_object_header(self, key: str) -> bytes | None:
         try:
-            return self._store.get(key, 0, HEADER_BYTES)
+            return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
         except StoreError:
             if self._store.size(key) is None:
                 return None
@@ -222,33 +228,35 @@ class EncryptingStore:
         blocks = _blocks_covering_range(start, size_max)
         size = len(blocks) * STORED_BLOCK_BYTES
         if not blocks.start:
-            return self._store.get(key, 0, HEADER_BYTES + size)
-        header = self._store.get(key, 0, HEADER_BYTES)
+            return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES + size)
+        header = self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
         if not is_encrypted(header):
             return header + self._store.get(key, start, size_max)
-        return header + self._store.get(key, HEADER_BYTES + blocks.start * STORED_BLOCK_BYTES, size)
+        return header + self._store.get(
+            key, ENCRYPTION_HEADER_BYTES + blocks.start * STORED_BLOCK_BYTES, size
+        )
 
     def _decrypt_range(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
-        header, blocks = stored[:HEADER_BYTES], _blocks_covering_range(start, size_max)
+        header, blocks = stored[:ENCRYPTION_HEADER_BYTES], _blocks_covering_range(start, size_max)
         if not is_encrypted(header):
             self._require_plaintext_allowed(key)
-            at = HEADER_BYTES if blocks.start else start
+            at = ENCRYPTION_HEADER_BYTES if blocks.start else start
             return stored[at : at + size_max]
-        cipher = ObjectCipher(self._key(read_key_id(header, key)), key, header)
-        if blocks.start and len(stored) == HEADER_BYTES:
+        cipher = ObjectCipher(self._require_encryption_key(read_key_id(header, key)), key, header)
+        if blocks.start and len(stored) == ENCRYPTION_HEADER_BYTES:
             # The range lies beyond the stored bytes. Decrypt the last block to verify that the
             # object is not truncated.
-            last = (self.size(key) or 0) // BLOCK_BYTES
-            at = HEADER_BYTES + last * STORED_BLOCK_BYTES
+            last = (self.size(key) or 0) // PLAINTEXT_BLOCK_BYTES
+            at = ENCRYPTION_HEADER_BYTES + last * STORED_BLOCK_BYTES
             cipher.decrypt(range(last, last + 1), self._store.get(key, at, STORED_BLOCK_BYTES))
             return b""
-        at = start % BLOCK_BYTES
-        return cipher.decrypt(blocks, stored[HEADER_BYTES:])[at : at + size_max]
+        at = start % PLAINTEXT_BLOCK_BYTES
+        return cipher.decrypt(blocks, stored[ENCRYPTION_HEADER_BYTES:])[at : at + size_max]
 
     def put(self, key: str, data: bytes) -> None:
         secret = self.key_for_writing()
         if secret is not None:
-            data = ObjectEncryptor(secret, key).add(data, is_end=True)
+            data = ObjectEncryptor(secret, key).encrypt_next_part(data, is_end=True)
         self._store.put(key, data)
 
     def upload(self, key: str) -> Upload:
@@ -261,7 +269,7 @@ class EncryptingStore:
             if self.key_for_writing() != secret:
                 raise StoreError(f"{key}: the archive's key has changed; restarting the upload")
 
-        checked = _CheckedUpload(upload, check_key)
+        checked = _UploadWithFinalCheck(upload, check_key)
         return (
             checked if secret is None else _EncryptingUpload(checked, ObjectEncryptor(secret, key))
         )
@@ -269,8 +277,8 @@ class EncryptingStore:
     # The remaining methods pass calls on to the wrapped store unchanged.
 
     @property
-    def shown(self) -> str:
-        return self._store.shown
+    def display_location(self) -> str:
+        return self._store.display_location
 
     def names(self, prefix: str, after: str = "") -> list[str]:
         return self._store.names(prefix, after)
@@ -278,18 +286,18 @@ class EncryptingStore:
     def delete(self, key: str) -> None:
         self._store.delete(key)
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
-        return self._store.drop_unfinished(prefix, older_than_seconds)
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
+        return self._store.abort_stale_uploads(prefix, older_than_seconds)
 
 
 def _blocks_covering_range(start: int, size: int) -> range:
     """Return the numbers of the blocks that cover a range plus one byte. The extra byte makes a
     read up to the end also verify the last block.
     """
-    return range(start // BLOCK_BYTES, (start + size) // BLOCK_BYTES + 1)
+    return range(start // PLAINTEXT_BLOCK_BYTES, (start + size) // PLAINTEXT_BLOCK_BYTES + 1)
 
 
-class _CheckedUpload:
+class _UploadWithFinalCheck:
     """A `store.Upload` that calls `check` before it finishes. `check` raises an error if the object
     must not be created.
     """
@@ -317,11 +325,11 @@ class _EncryptingUpload:
         self._unsent = b""
 
     def put(self, data: bytes) -> bool:
-        sent = self._upload_full_parts(self._encryption.add(data))
+        sent = self._upload_full_parts(self._encryption.encrypt_next_part(data))
         return any(sent) or not sent
 
     def finish(self) -> None:
-        self._upload_full_parts(self._encryption.add(b"", is_end=True))
+        self._upload_full_parts(self._encryption.encrypt_next_part(b"", is_end=True))
         if self._unsent:
             self._upload.put(self._unsent)
         self._upload.finish()

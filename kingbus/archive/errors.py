@@ -22,7 +22,7 @@ class ConflictError(ArchiveError):
     )
 
 
-class DamagedError(ArchiveError):
+class DamagedObjectError(ArchiveError):
     """An object does not match its catalogue entry, or an entry is invalid. A second read has
     confirmed the damage.
     """

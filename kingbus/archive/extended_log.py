@@ -26,22 +26,22 @@ from kingbus.archive.file_stream import (
 )
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.pacing import Pacing
+from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     ARCHIVED_ROW_INDEX_BASE,
+    FileSummaryLoader,
+    IndexedBatchMetadata,
     PacketFile,
     PurgedWhileReadingError,
     ReadableBinlog,
-    Row,
     ServedState,
-    Summary,
 )
-from kingbus.state.by_position import has_only_gtids
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.by_position import all_transactions_have_gtids
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.gaps import missing_before
 from kingbus.state.rising_names import MonotonicFileNames
 
@@ -51,7 +51,7 @@ exist. A binlog dump reads its current row again, so it needs two to advance.
 """
 
 _T = TypeVar("_T")
-_IndexedBatchQueue = deque[tuple[Row, ServedBatch]]
+_IndexedBatchQueue = deque[tuple[IndexedBatchMetadata, ServedBatch]]
 
 
 class StateWithArchive:
@@ -63,17 +63,17 @@ class StateWithArchive:
         self._live = live
         self._catalogue = catalogue
 
-    def archived(self) -> list[ArchivedFile]:
+    def contiguous_archived_files(self) -> list[ArchivedFile]:
         """Return the archived files that lead without a gap to the node's oldest file, oldest
         first.
         """
         held = self._live().files
-        return list(self._catalogue.before(held[0]))[::-1] if held else []
+        return list(self._catalogue.iter_preceding_files(held[0]))[::-1] if held else []
 
     @property
     def files(self) -> Sequence[FileRow]:
         return [
-            *(copy_with_archive_indexes(file.row) for file in self.archived()),
+            *(copy_with_archive_indexes(file.row) for file in self.contiguous_archived_files()),
             *self._live().files,
         ]
 
@@ -82,30 +82,30 @@ class StateWithArchive:
         return self._live().executed
 
     @property
-    def mariadb_position(self) -> Position:
+    def mariadb_position(self) -> MariadbGtidPosition:
         return self._live().mariadb_position
 
     @property
     def purged(self) -> GtidSet:
         """The GTIDs that are neither in the archive nor in the relay's local binlog files."""
-        live, archived = self._live(), self.archived()
+        live, archived = self._live(), self.contiguous_archived_files()
         if not archived:
             return live.purged
         # Transactions that were purged locally after the end of the newest archived file are not in
         # the archive, so they remain unavailable.
         purged = live.purged.subtract(archived[-1].after)
-        purged.update(archived[0].before)
+        purged.update(archived[0].gtids_before)
         for file in archived:
             if file.row.missing_before:
                 purged.update(missing_before(file.row))
         return purged
 
     @property
-    def given_up(self) -> GtidSet:
-        return self._live().given_up
+    def accepted_lost_gtids(self) -> GtidSet:
+        return self._live().accepted_lost_gtids
 
     @property
-    def visible(self) -> VisibleEnd:
+    def visible(self) -> ReadableBinlogEnd:
         return self._live().visible
 
     @property
@@ -121,8 +121,8 @@ class StateWithArchive:
         return self._live().source_uuids
 
     @property
-    def rising_names(self) -> MonotonicFileNames:
-        return self._live().rising_names
+    def monotonic_file_names(self) -> MonotonicFileNames:
+        return self._live().monotonic_file_names
 
     def file(self, ordinal: int) -> FileRow | None:
         row = self._live().file(ordinal)
@@ -138,8 +138,8 @@ class StateWithArchive:
         row = self._live().find_file_by_name(served_name)
         if row is not None:
             return row
-        ordinal = self._live().rising_names.ordinal(served_name)
-        for file in self.archived():
+        ordinal = self._live().monotonic_file_names.ordinal(served_name)
+        for file in self.contiguous_archived_files():
             if file.row.served_name == served_name or file.row.ordinal == ordinal:
                 return copy_with_archive_indexes(file.row)
         return None
@@ -151,7 +151,11 @@ class StateWithArchive:
         row = self._live().find_start_file_for_gtids(gtids)
         if row is not None:
             return row
-        earlier = list(takewhile(lambda file: gtids.contains(file.before), self.archived()))
+        earlier = list(
+            takewhile(
+                lambda file: gtids.contains(file.gtids_before), self.contiguous_archived_files()
+            )
+        )
         return copy_with_archive_indexes(earlier[-1].row) if earlier else None
 
     def get_next_served_file_name(self, file: FileRow, name: str) -> str:
@@ -200,22 +204,22 @@ class LogWithArchive:
         return self._state
 
     @property
-    def pacing(self) -> Pacing:
+    def pacing(self) -> BinlogReadThrottler:
         return self._live.pacing
 
-    def reading(self) -> AbstractContextManager[None]:
-        return self._live.reading()
+    def guard_long_read(self) -> AbstractContextManager[None]:
+        return self._live.guard_long_read()
 
-    async def wait_for_new_events(self, visible: VisibleEnd) -> None:
+    async def wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
         await self._live.wait_for_new_events(visible)
 
-    def stored(self, row: Row) -> PacketFile | None:
+    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None:
         """Return where a batch of events is stored on the local disk, or None if the batch comes
         from the archive.
         """
         return self._live.stored(row) if row.index < ARCHIVED_ROW_INDEX_BASE else None
 
-    def get_file_summary(self, file: FileRow) -> Summary | None:
+    def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None:
         """Return the function that builds a summary of an archived binlog file from the archive's
         metadata, without reading the file. Return None for a file that the node stores locally.
         """
@@ -224,7 +228,7 @@ class LogWithArchive:
             if file.first_index >= ARCHIVED_ROW_INDEX_BASE
             else None
         )
-        return None if archived is None else archived.summary
+        return None if archived is None else archived.gtids_and_contents
 
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._live.in_thread(function)
@@ -234,7 +238,7 @@ class LogWithArchive:
 
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
-    ) -> list[Row]:
+    ) -> list[IndexedBatchMetadata]:
         """Return the index rows (one per batch of binlog events) after `after_index`, continuing
         from each archived file into the next file.
 
@@ -280,14 +284,14 @@ class LogWithArchive:
             if fresh:
                 await self._refresh()
             found = self._catalogue.file(ordinal)
-            if found is not None and self._file.is_before(found.row, found.before):
+            if found is not None and self._file.is_continued_by(found.row, found.gtids_before):
                 return found
         raise PurgedWhileReadingError(
             f"the binlog file with sequence number {ordinal} is neither in the log of this node "
             "nor in the archive"
         )
 
-    async def _first_rows_in_log(self, limit: int) -> list[Row]:
+    async def _first_rows_in_log(self, limit: int) -> list[IndexedBatchMetadata]:
         """Return the first index rows (one per batch of events) of the local binlog file that
         follows the last archived file. Return an empty list if that local file is being purged.
         """
@@ -296,35 +300,39 @@ class LogWithArchive:
         if row is None:
             return []
         rows = await self._live.read_rows(row.first_index - 1, limit)
-        return rows if rows and rows[0].row.file == row.ordinal else []
+        return rows if rows and rows[0].batch_row.file == row.ordinal else []
 
-    async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
+    async def find_row(
+        self, file: FileRow, position: int, *, joined: bool = False
+    ) -> IndexedBatchMetadata | None:
         if self._is_in_log(file.ordinal):
             return await self._live.find_row(file, position, joined=joined)
         archived = self._catalogue.file(file.ordinal)
         if archived is None:
             return None
         self._open_archived_file(archived)
-        best: Row | None = None
+        best: IndexedBatchMetadata | None = None
         while True:
             for row, _ in self._window:
-                begins_before = row.row.begins_in_event and row.row.start_position == position
-                if row.row.start_position > position or (best is not None and begins_before):
+                begins_before = (
+                    row.batch_row.begins_in_event and row.batch_row.start_position == position
+                )
+                if row.batch_row.start_position > position or (best is not None and begins_before):
                     return best
                 best = row
-                if position < row.row.end_position:
+                if position < row.batch_row.end_position:
                     return best
             if best is not None:
                 self._drop_batches_before(best.index)
             if not await self._load_next_chunk():
                 return best
 
-    async def read_batch(self, row: Row) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
         if row.index < ARCHIVED_ROW_INDEX_BASE:
             return await self._live.read_batch(row)
         found = self._batch_in_window(row.index)
         if found is None:
-            assert row.row.start_position == FIRST_EVENT_POSITION, (
+            assert row.batch_row.start_position == FIRST_EVENT_POSITION, (
                 "rows of the window are asked for"
             )
             found = await self._read_first_batch(row.index)
@@ -360,7 +368,7 @@ class LogWithArchive:
         self._switch_to_file(file)
 
     def _switch_to_file(self, file: ArchivedFile) -> None:
-        stream = FileStream(file, gtid_mode=has_only_gtids(self._live.state.source))
+        stream = FileStream(file, gtid_mode=all_transactions_have_gtids(self._live.state.source))
         self._file, self._stream, self._next_chunk = file, stream, 0
 
     async def _fill_batch_window(self) -> None:
@@ -382,7 +390,7 @@ class LogWithArchive:
         assert file is not None
         if stream is None:
             return False
-        if self._next_chunk < len(file.chunks):
+        if self._next_chunk < len(file.stored_chunk_sizes):
             data = await self._fetch(file, self._next_chunk)
             metrics.ARCHIVE_READ_BYTES.inc(len(data))
             self._next_chunk += 1
@@ -393,6 +401,9 @@ class LogWithArchive:
         return True
 
 
-def _is_first_row(row: Row, file: ArchivedFile) -> bool:
+def _is_first_row(row: IndexedBatchMetadata, file: ArchivedFile) -> bool:
     """Return whether an index row describes the first batch of events in the archived file."""
-    return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_EVENT_POSITION)
+    return (row.batch_row.file, row.batch_row.start_position) == (
+        file.row.ordinal,
+        FIRST_EVENT_POSITION,
+    )

@@ -1,9 +1,9 @@
 """Encodes an archived file's notes, which list its tables and statements so that a search can skip
 the file without fetching it.
 
-The notes are one string in the file's catalogue entry: a `relay.contents.Contents`, compressed with
-zstd and encoded in Base64. Every node keeps all entries in memory, so the string is decoded only
-for a search.
+The notes are one string in the file's catalogue entry: a `relay.contents.BinlogContentSummary`,
+compressed with zstd and encoded in Base64. Every node keeps all entries in memory, so the string is
+decoded only for a search.
 """
 
 from base64 import b64decode, b64encode
@@ -13,20 +13,20 @@ from typing import Final
 import zstandard
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents, summarize_batch_contents
-from kingbus.relay.served_rows import ReadableBinlog, Row
+from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
 from kingbus.relay.walk import FileWalk
 
 _DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 
 
-def encode_search_notes(contents: Contents) -> str:
+def encode_search_notes(contents: BinlogContentSummary) -> str:
     return b64encode(
         zstandard.ZstdCompressor(write_checksum=True).compress(contents.encode())
     ).decode()
 
 
-def decode_search_notes(notes: str) -> Contents | None:
+def decode_search_notes(notes: str) -> BinlogContentSummary | None:
     """Decode the list of tables and statements that is stored with an archived file. Return None if
     the list is missing or unreadable, in which case a search has to read the file itself.
     """
@@ -34,30 +34,34 @@ def decode_search_notes(notes: str) -> Contents | None:
         frame = b64decode(notes, validate=True)
         if not 0 <= zstandard.frame_content_size(frame) <= _DECOMPRESSED_BYTES_MAX:
             return None
-        return Contents.decode(zstandard.ZstdDecompressor().decompress(frame))
+        return BinlogContentSummary.decode(zstandard.ZstdDecompressor().decompress(frame))
     except (ValueError, zstandard.ZstdError):
         return None
 
 
-async def collect_file_contents(log: ReadableBinlog, file: FileRow) -> Contents:
+async def collect_file_contents(log: ReadableBinlog, file: FileRow) -> BinlogContentSummary:
     """Collect the tables and statements of a local binlog file, so that searches can later skip the
     archived file.
 
     Summaries in the relay's index are used where they exist, and the other events are read and
     parsed. Errors from reading the log are passed on.
     """
-    walk, whole = FileWalk(log, file), Contents()
+    walk, whole = FileWalk(log, file), BinlogContentSummary()
     of_batch = partial(summarize_batch_contents, has_checksums=bool(file.start.checksum_algorithm))
     while rows := await walk.rows():
-        whole, unnoted = await log.in_thread(partial(_merge_row_notes, whole, list(rows)))
+        whole, unnoted = await log.in_thread(partial(_merge_indexed_summaries, whole, list(rows)))
         rows.clear()
         for row in unnoted:
-            own = await log.in_thread(partial(of_batch, await walk.batch(row), row.row.packets))
+            own = await log.in_thread(
+                partial(of_batch, await walk.read_batch(row), row.batch_row.packets)
+            )
             whole = whole.union(own)
     return whole
 
 
-def _merge_row_notes(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
+def _merge_indexed_summaries(
+    whole: BinlogContentSummary, rows: list[IndexedBatchMetadata]
+) -> tuple[BinlogContentSummary, list[IndexedBatchMetadata]]:
     """Add the tables and statements that are summarized in index rows to `whole`. Return the result
     and the rows without a summary, whose events must be parsed.
     """

@@ -10,16 +10,16 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.binlog.artificial import fake_rotate, heartbeat_v2
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_SIZE_OFFSET, FILE_MAGIC, FIRST_EVENT_POSITION, HEADER_BYTES
-from kingbus.binlog.ingest import IngestedBatch, IngestStream, ResumePoint
+from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
 from kingbus.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, ServedBatch
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, Row
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, IndexedBatchMetadata
 from kingbus.state.batch_rows import build_batch_row
 
 ROW_NUMBER_BITS: Final = 24
@@ -33,16 +33,16 @@ hold the ROTATE and FORMAT_DESCRIPTION events.
 """
 
 
-def first_index(ordinal: int) -> int:
+def first_synthetic_index(ordinal: int) -> int:
     """Return the synthetic log index of the first event batch in an archived file. A file with a
-    single batch uses `last_index` instead.
+    single batch uses `last_synthetic_index` instead.
     """
     return ARCHIVED_ROW_INDEX_BASE + (ordinal << ROW_NUMBER_BITS)
 
 
-def last_index(ordinal: int) -> int:
+def last_synthetic_index(ordinal: int) -> int:
     """Return the synthetic log index of the last event batch in an archived file."""
-    return first_index(ordinal + 1) - 1
+    return first_synthetic_index(ordinal + 1) - 1
 
 
 def file_ordinal_for_index(index: int) -> int:
@@ -57,15 +57,18 @@ def copy_with_archive_indexes(row: FileRow) -> FileRow:
     """
     served = FileRow()
     served.CopyFrom(row)
-    served.first_index, served.last_index = first_index(row.ordinal), last_index(row.ordinal)
+    served.first_index, served.last_index = (
+        first_synthetic_index(row.ordinal),
+        last_synthetic_index(row.ordinal),
+    )
     return served
 
 
-def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
+def create_ingest_stream(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> BinlogStreamParser:
     """Create a parser that splits a binlog file, converted to MySQL packets by `FilePackets`, into
     batches of events. The parser adds the GTIDs of the file's transactions to `executed`.
     """
-    return IngestStream(
+    return BinlogStreamParser(
         ResumePoint(
             channel=0,
             epoch=row.epoch,
@@ -99,29 +102,29 @@ class FileStream:
         self._packets = FilePackets(file.row, f"{file.row.served_name} in the archive")
         self._count = 0
         self._held: IngestedBatch | None = None
-        self._stream = create_ingest_stream(file.row, file.before.copy(), gtid_mode=gtid_mode)
+        self._stream = create_ingest_stream(file.row, file.gtids_before.copy(), gtid_mode=gtid_mode)
 
-    def feed(self, data: bytes) -> list[tuple[Row, ServedBatch]]:
+    def feed(self, data: bytes) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
         """Add the next bytes of the file, and return the batches that are now complete. Raises
-        DamagedError.
+        DamagedObjectError.
         """
         try:
             for packets in self._packets.feed(data):
                 self._stream.receive(packets)
-            return self._rows(self._stream.take(idle=False), is_last=False)
+            return self._assign_index_rows(self._stream.take(idle=False), is_last=False)
         except SourceError as error:
             raise self._damage_error(str(error)) from error
 
-    def finish(self) -> list[tuple[Row, ServedBatch]]:
-        """Return the remaining batches after all bytes have been fed. Raises DamagedError."""
+    def finish(self) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
+        """Return the remaining batches after all bytes have been fed. Raises DamagedObjectError."""
         try:
             if self._packets.ends_inside_event:
                 raise self._damage_error("the archived binlog file ends inside an event")
-            self._stream.receive(self._packets.ending())
-            rows = self._rows(self._stream.take(idle=True), is_last=True)
+            self._stream.receive(self._packets.final_rotate_packet())
+            rows = self._assign_index_rows(self._stream.take(idle=True), is_last=True)
         except SourceError as error:
             raise self._damage_error(str(error)) from error
-        if not rows or rows[-1][0].row.end_position + self._packets.remaining_gap_bytes != (
+        if not rows or rows[-1][0].batch_row.end_position + self._packets.remaining_gap_bytes != (
             self._file.row.end_position
         ):
             raise self._damage_error(
@@ -130,23 +133,26 @@ class FileStream:
             )
         return rows
 
-    def _damage_error(self, why: str) -> DamagedError:
-        return DamagedError(f"{self._file.key}: {why}")
+    def _damage_error(self, why: str) -> DamagedObjectError:
+        return DamagedObjectError(f"{self._file.key}: {why}")
 
-    def _rows(
+    def _assign_index_rows(
         self, batches: list[IngestedBatch], *, is_last: bool
-    ) -> list[tuple[Row, ServedBatch]]:
+    ) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
         """Pair each batch of events from the archived file with an index row that holds the batch's
         synthetic index.
 
         The newest batch is held back until the next call, because it may be the file's last batch,
         which must get the last index of the file's range.
         """
-        found: list[tuple[Row, ServedBatch]] = []
+        found: list[tuple[IndexedBatchMetadata, ServedBatch]] = []
         if self._held is not None:
             batches = [self._held, *batches]
         self._held = None if is_last or not batches else batches.pop()
-        first, last = first_index(self._file.row.ordinal), last_index(self._file.row.ordinal)
+        first, last = (
+            first_synthetic_index(self._file.row.ordinal),
+            last_synthetic_index(self._file.row.ordinal),
+        )
         for at, batch in enumerate(batches):
             index = first + self._count
             if is_last and at == len(batches) - 1:
@@ -154,8 +160,10 @@ class FileStream:
             assert index <= last
             self._count += 1
             row = build_batch_row(batch.meta, self._file.row.ordinal, len(batch.packets))
-            served = ServedBatch.of(batch.packets, batch.meta, memoryview(batch.packets))
-            found.append((Row(index, row), served))
+            served = ServedBatch.from_decoded_entry(
+                batch.packets, batch.meta, memoryview(batch.packets)
+            )
+            found.append((IndexedBatchMetadata(index, row), served))
         return found
 
 
@@ -217,7 +225,7 @@ class FilePackets:
                 break
         del unread[:at]
 
-    def ending(self) -> bytes:
+    def final_rotate_packet(self) -> bytes:
         """Return a final ROTATE packet if the file has only one event, and otherwise no bytes.
 
         Without that packet the stream would keep waiting for a PREVIOUS_GTIDS event, which MySQL
@@ -230,8 +238,8 @@ class FilePackets:
             fake_rotate(following, FIRST_EVENT_POSITION, server_id=1, crc=self._crc)
         )
 
-    def _damage_error(self, why: str) -> DamagedError:
-        return DamagedError(f"{self._shown} {why}")
+    def _damage_error(self, why: str) -> DamagedObjectError:
+        return DamagedObjectError(f"{self._shown} {why}")
 
     def _packetize_whole_events(self, at: int, gathered: list[bytes]) -> int:
         """Append the packets of the events from offset `at` to `gathered`, and return the new

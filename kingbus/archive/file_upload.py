@@ -10,12 +10,12 @@ from typing import Final
 
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile, file_key
-from kingbus.archive.chunks import CHUNK_BYTES, pack
-from kingbus.archive.errors import ConflictError, DamagedError, StoreError
+from kingbus.archive.chunks import CHUNK_BYTES, compress_chunk
+from kingbus.archive.errors import ConflictError, DamagedObjectError, StoreError
 from kingbus.archive.store import Store, Upload
 from kingbus.binlog.gtid import GtidSet
 from kingbus.crc import crc32
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 
 PART_BYTES: Final = 8 << 20
@@ -28,7 +28,7 @@ class FileUpload:
     def __init__(
         self,
         store: Store,
-        runner: Runner,
+        runner: ThreadRunner,
         row: FileRow,
         *,
         size: int,
@@ -64,17 +64,17 @@ class FileUpload:
             data = await self._read(min(CHUNK_BYTES, self._size - at))
             await self._runner(self._compress_and_queue_chunk, data, compression)
             while sum(map(len, self._unsent)) >= PART_BYTES:
-                await self._put(target)
+                await self._upload_part_in_thread(target)
         if self._unsent:
-            await self._put(target)
+            await self._upload_part_in_thread(target)
         file = ArchivedFile(
             row=self._row,
             size=self._size,
             sha256=self._sum.hexdigest(),
-            before=GtidSet.decode(self._row.previous_gtids),
+            gtids_before=GtidSet.decode(self._row.previous_gtids),
             after=after,
             compression=compression,
-            chunks=tuple(self._chunks),
+            stored_chunk_sizes=tuple(self._chunks),
             crcs=tuple(self._crcs),
         )
         try:
@@ -82,34 +82,34 @@ class FileUpload:
         except ConflictError:
             # The object appeared during this upload, perhaps because a previous Raft leader
             # finished uploading the same file. That is no error if the content is identical.
-            if there is not None or not await self._is_stored(file):
+            if there is not None or not await self._matches_stored_object(file):
                 raise
         await self._verify_stored_size(key)
         return file
 
-    async def _is_stored(self, file: ArchivedFile) -> bool:
+    async def _matches_stored_object(self, file: ArchivedFile) -> bool:
         """Return whether the file's object in the store has exactly the content that this entry
         describes.
         """
-        if await self._runner(self._store.size, file.key) != sum(file.chunks):
+        if await self._runner(self._store.size, file.key) != sum(file.stored_chunk_sizes):
             return False
         found = hashlib.sha256()
         try:
-            for number in range(len(file.chunks)):
-                chunk = await self._runner(file.chunk, self._store, number)
+            for number in range(len(file.stored_chunk_sizes)):
+                chunk = await self._runner(file.read_chunk, self._store, number)
                 await self._runner(found.update, chunk)
-        except DamagedError:
+        except DamagedObjectError:
             return False
         return found.hexdigest() == file.sha256
 
     def _compress_and_queue_chunk(self, data: bytes, compression: str) -> None:
         self._sum.update(data)
-        packed = pack(data, compression)
+        packed = compress_chunk(data, compression)
         self._chunks.append(len(packed))
         self._crcs.append(crc32(data))
         self._unsent.append(packed)
 
-    async def _put(self, target: Upload) -> None:
+    async def _upload_part_in_thread(self, target: Upload) -> None:
         metrics.ARCHIVE_BYTES.inc(await self._runner(self._put_part, target))
 
     def _put_part(self, target: Upload) -> int:
@@ -125,7 +125,9 @@ class FileUpload:
     async def _verify_stored_size(self, key: str) -> None:
         size, expected = await self._runner(self._store.size, key), sum(self._chunks)
         if size != expected:
-            raise DamagedError(f"{key} in {self._store.shown} has {size} bytes, not {expected}")
+            raise DamagedObjectError(
+                f"{key} in {self._store.display_location} has {size} bytes, not {expected}"
+            )
 
 
 class _ExistingObjectComparison:
@@ -143,7 +145,8 @@ class _ExistingObjectComparison:
         if found != data:
             if self._store.get(self._key, self._at, len(data)) != found:
                 raise StoreError(
-                    f"{self._key} in {self._store.shown}: two readings of this archive object "
+                    f"{self._key} in {self._store.display_location}: "
+                    "two readings of this archive object "
                     "returned different bytes"
                 )
             raise self._build_conflict_error()
@@ -156,6 +159,7 @@ class _ExistingObjectComparison:
 
     def _build_conflict_error(self) -> ConflictError:
         return ConflictError(
-            f"{self._key} in {self._store.shown} exists already, with other content than the file "
+            f"{self._key} in {self._store.display_location} exists "
+            "already, with other content than the file "
             "to archive"
         )

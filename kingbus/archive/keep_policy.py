@@ -17,7 +17,7 @@ from typing import Literal, TypeAlias
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end
 from kingbus.state.backups import Backup
 from kingbus.state.retention import estimate_file_receive_times
@@ -38,15 +38,15 @@ class RetentionLimits:
     size in bytes. None means no limit.
     """
 
-    seconds: float | None = None
+    age_seconds_max: float | None = None
     size: int | None = None
 
     @property
     def keeps_everything(self) -> bool:
-        return self.seconds is None and self.size is None
+        return self.age_seconds_max is None and self.size is None
 
 
-def outdated(
+def select_files_to_delete(
     files: Sequence[ArchivedFile],
     keep: RetentionLimits,
     *,
@@ -68,7 +68,7 @@ def outdated(
     size = sum(stored_bytes(file) for file in closed)
     found: list[ArchivedFile] = []
     for (file, following), received in zip(pairwise(closed), times, strict=False):
-        is_old = keep.seconds is not None and received < now - keep.seconds
+        is_old = keep.age_seconds_max is not None and received < now - keep.age_seconds_max
         is_too_much = keep.size is not None and size > keep.size
         if not (is_old or is_too_much) or file.row.ordinal >= first_held:
             break
@@ -87,8 +87,8 @@ class OverLimitReport:
     deleted.
     """
 
-    files: int
-    first_within: str
+    excess_file_count: int
+    oldest_file_within_limit: str
     """The name of the oldest file that is within the limit."""
     reason: RetentionReason
     name: str
@@ -112,9 +112,9 @@ def explain_over_limit(
     None if there are no such files, or if all of them can be deleted.
 
     `obstacle` is a (reason, name) pair that forbids deleting any file at all. The other arguments
-    are the same as for `outdated`.
+    are the same as for `select_files_to_delete`.
     """
-    beyond = outdated(files, keep, first_held=sys.maxsize, now=now)
+    beyond = select_files_to_delete(files, keep, first_held=sys.maxsize, now=now)
     closed = [file for file in files if file.row.closed]
 
     def first_obstacle() -> tuple[RetentionReason, str] | None:
@@ -131,15 +131,15 @@ def explain_over_limit(
     if not beyond or (found := obstacle or first_obstacle()) is None:
         return None
     return OverLimitReport(
-        files=len(beyond),
-        first_within=closed[len(beyond)].row.served_name,
+        excess_file_count=len(beyond),
+        oldest_file_within_limit=closed[len(beyond)].row.served_name,
         reason=found[0],
         name=found[1],
     )
 
 
 def stored_bytes(file: ArchivedFile) -> int:
-    return sum(file.chunks)
+    return sum(file.stored_chunk_sizes)
 
 
 def _is_in_all_backups(
@@ -148,13 +148,18 @@ def _is_in_all_backups(
     """Return whether every backup contains all transactions of the file, so that no backup needs
     the file.
     """
-    own = file.after.subtract(file.before).subtract(given_up or GtidSet())
+    own = file.after.subtract(file.gtids_before).subtract(given_up or GtidSet())
     # Without `gtid_strict_mode`, MariaDB's sequence numbers can decrease within a domain. A backup
     # with a higher number may then still predate the end of this binlog file, so compare the
     # positions as well.
     last = mariadb_position_at_end(own, following.row.fallen)
     return all(
         backup.contains(own)
-        and not (last.last and domains_past_position(Position.of(backup.gtids), file.after, last))
+        and not (
+            last.last
+            and domains_past_position(
+                MariadbGtidPosition.from_gtid_set(backup.gtids), file.after, last
+            )
+        )
         for backup in backups
     )

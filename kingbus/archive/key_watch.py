@@ -10,11 +10,11 @@ from collections.abc import Callable, Sequence
 
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.errors import ArchiveKeyError
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.security.secrets import ClusterSecret, SecretError
 
 
-class KeyWatch:
+class ArchiveKeyFileWatcher:
     """Reloads the archive's encryption keys from the key file, so that changes take effect without
     a restart.
 
@@ -26,7 +26,7 @@ class KeyWatch:
     def __init__(
         self,
         store: EncryptingStore,
-        runner: Runner,
+        runner: ThreadRunner,
         *,
         load: Callable[[], ClusterSecret],
         too_old: Callable[[], Sequence[str]],
@@ -40,13 +40,13 @@ class KeyWatch:
         self._is_marked = False
         self._checked: list[str] = []
         """The ids of the keys that last passed the check against the archive."""
-        self._last_obstacle = self.obstacle()
+        self._last_obstacle = self.describe_encryption_blocker()
         """The last known reason why encrypting the archive must not begin yet, or "". It is cached
         for the threads that write to the archive, because they must not read the cluster's state.
         """
         store.obstacle = lambda: self._last_obstacle
 
-    def obstacle(self) -> str:
+    def describe_encryption_blocker(self) -> str:
         """Return the reason why some member might still write unencrypted files; empty if all
         members can encrypt.
         """
@@ -62,7 +62,7 @@ class KeyWatch:
 
         Raises ArchiveError. While the file is unreadable, the previous keys stay in use.
         """
-        self._last_obstacle = self.obstacle()
+        self._last_obstacle = self.describe_encryption_blocker()
         await self._runner(
             self._reload_and_check_keys, self._knows_versions() and not self._last_obstacle
         )

@@ -21,14 +21,14 @@ number means that the entry is damaged.
 """
 _NUMBERED_NAME_PATTERN: Final = re.compile(r"(.*\.)(\d{1,18})")
 
-NameRun = tuple[str, int, int]
+FileNameRange = tuple[str, int, int]
 """A series of consecutively numbered binlog file names, as (first name, count, epoch). An epoch
 numbers the files of one source server.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Origin:
+class RestoreMetadata:
     """The source and relay that an archived file came from. Entries written by earlier versions may
     lack any of the fields.
     """
@@ -38,18 +38,18 @@ class Origin:
     the details of a single connection. None if the relay had already switched to another source
     when the file was archived.
     """
-    names: tuple[NameRun, ...] = ()
-    given_up: str = ""
+    names: tuple[FileNameRange, ...] = ()
+    declared_lost_gtids: str = ""
     """The GTID set of the transactions that an operator had declared lost when the file was
     archived.
     """
-    identity: int = 0
+    relay_identity_seed: int = 0
     """The random number from which the relay's server id and UUID are derived. With 0, they are
     derived from the cluster id.
     """
 
     @classmethod
-    def of(cls, state: RelayState, row: FileRow) -> Self:
+    def from_relay_state(cls, state: RelayState, row: FileRow) -> Self:
         """Collect the source's properties and the relay's identity that are archived with a binlog
         file, so that the relay can be restored from the archive.
         """
@@ -57,16 +57,18 @@ class Origin:
         if state.source is not None and state.source.epoch == row.epoch:
             source = _strip_session_fields(state.source)
         names = tuple(state.names_used.list_name_ranges_before(row.ordinal))
-        given_up, identity = str(state.given_up), state.drawn_identity
-        return cls(source=source, names=names, given_up=given_up, identity=identity)
+        given_up, identity = str(state.accepted_lost_gtids), state.drawn_identity
+        return cls(
+            source=source, names=names, declared_lost_gtids=given_up, relay_identity_seed=identity
+        )
 
     def encode(self) -> dict[str, Any]:
         """Return the JSON fields that this origin adds to a catalogue entry."""
         fields: dict[str, Any] = {"names_before": [list(each) for each in self.names]}
-        if self.given_up:
-            fields["gtids_given_up"] = self.given_up
-        if self.identity:
-            fields["identity"] = f"{self.identity:016x}"
+        if self.declared_lost_gtids:
+            fields["gtids_given_up"] = self.declared_lost_gtids
+        if self.relay_identity_seed:
+            fields["identity"] = f"{self.relay_identity_seed:016x}"
         if self.source is not None:
             fields["source"] = {
                 "uuid": self.source.source_uuid,
@@ -106,7 +108,9 @@ class Origin:
             raise ValueError(
                 "the relay identity in an archived file's metadata is not an unsigned 64-bit number"
             )
-        return cls(source=source, names=names, given_up=given_up, identity=identity)
+        return cls(
+            source=source, names=names, declared_lost_gtids=given_up, relay_identity_seed=identity
+        )
 
 
 def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
@@ -118,31 +122,35 @@ def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
 
 
 def pack_name_runs(
-    names: Iterable[tuple[str, int]], before: Iterable[NameRun] = ()
-) -> tuple[NameRun, ...]:
+    names: Iterable[tuple[str, int]], before: Iterable[FileNameRange] = ()
+) -> tuple[FileNameRange, ...]:
     """Compress ordered (name, epoch) pairs into runs of consecutive numbers, appended to the runs
     in `before`.
     """
     runs = list(before)
-    following = numbered(*runs[-1][:2]) if runs else ""
+    following = offset_binlog_name(*runs[-1][:2]) if runs else ""
     for name, epoch in names:
         if name == following and runs[-1][2] == epoch:
             first, count, _ = runs[-1]
             runs[-1] = first, count + 1, epoch
         else:
             runs.append((name, 1, epoch))
-        following = numbered(name, 1)
+        following = offset_binlog_name(name, 1)
     return tuple(runs)
 
 
-def unpacked(runs: Iterable[NameRun]) -> list[tuple[str, int]]:
+def expand_file_name_ranges(runs: Iterable[FileNameRange]) -> list[tuple[str, int]]:
     """Expand series of consecutively numbered binlog file names into (name, epoch) pairs. An epoch
     numbers the files of one source server.
     """
-    return [(numbered(first, at), epoch) for first, count, epoch in runs for at in range(count)]
+    return [
+        (offset_binlog_name(first, at), epoch)
+        for first, count, epoch in runs
+        for at in range(count)
+    ]
 
 
-def numbered(name: str, by: int) -> str:
+def offset_binlog_name(name: str, by: int) -> str:
     """Add `by`, which may be negative, to the number in a binlog file name. Return "" if no such
     name exists.
     """

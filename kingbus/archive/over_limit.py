@@ -6,7 +6,7 @@ from typing import Final
 
 from kingbus.archive.keep_policy import OverLimitReport
 from kingbus.problems import Problem
-from kingbus.texts import counted, quote_shell_word
+from kingbus.texts import format_count_with_noun, quote_shell_word
 
 _RAISE_LIMIT_ADVICE: Final = (
     "To keep the files instead, raise archive.keep or archive.keep-size on every member, and "
@@ -21,7 +21,8 @@ def build_over_limit_problem(excess: OverLimitReport) -> Problem:
     cause, action, advice = _describe_cause_and_action(excess)
     return Problem(
         code="archive-over-limit",
-        text=f"the archive is {counted(excess.files, 'file')} over its limit, because {cause}",
+        text=f"the archive is {format_count_with_noun(excess.excess_file_count, 'file')} "
+        f"over its limit, because {cause}",
         action=action,
         advice=f"{advice or action}. {_RAISE_LIMIT_ADVICE}",
     )
@@ -34,7 +35,7 @@ def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
     name = excess.name
     match excess.reason:
         case "log":
-            purge = f"kingbus binlog purge --to {quote_shell_word(excess.first_within)}"
+            purge = f"kingbus binlog purge --to {quote_shell_word(excess.oldest_file_within_limit)}"
             action = "set a shorter retain.for on every member, and restart one at a time"
             advice = (
                 "set retain.for on every member so that the log holds less than the archive may, "

@@ -19,13 +19,13 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.origin import Origin
+from kingbus.archive.origin import RestoreMetadata
 from kingbus.archive.pieces import (
-    MID_TRANSACTION_LEVEL,
+    MID_TRANSACTION_MERGE_LEVEL,
     PIECE_OBJECT_BYTES_MAX,
     PIECES_KEY_PREFIX,
-    Piece,
-    Pieces,
+    BinlogPiece,
+    BinlogPieceSet,
     decode_piece_object,
     find_pieces,
 )
@@ -33,7 +33,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import count_stored_bytes, read_chunk
@@ -63,14 +63,14 @@ class _FileSnapshot:
     stays consistent during an upload while the file keeps growing.
     """
 
-    row: FileRow
+    file_metadata: FileRow
     size: int
-    before: GtidSet
+    gtids_before_file: GtidSet
     after: GtidSet
-    origin: Origin
+    origin: RestoreMetadata
 
     @classmethod
-    def now(cls, state: RelayState, row: FileRow, known: ArchivedFile | None) -> Self:
+    def from_relay_state(cls, state: RelayState, row: FileRow, known: ArchivedFile | None) -> Self:
         """Capture the current size and GTID sets of a local binlog file. `known` describes the part
         of the file that is already archived, or is None.
         """
@@ -84,15 +84,17 @@ class _FileSnapshot:
             for field in ("cut_position", "description", "repeats"):
                 held.ClearField(field)
         return cls(
-            row=held,
+            file_metadata=held,
             size=count_stored_bytes(held),
-            before=GtidSet.decode(held.previous_gtids),
+            gtids_before_file=GtidSet.decode(held.previous_gtids),
             after=get_gtids_at_end_of_file(state, row),
-            origin=Origin.of(state, row),
+            origin=RestoreMetadata.from_relay_state(state, row),
         )
 
-    def in_pieces(self, pieces: Pieces) -> ArchivedFile:
-        return ArchivedFile.in_pieces(self.row, pieces, self.before, self.after, origin=self.origin)
+    def to_archived_file(self, pieces: BinlogPieceSet) -> ArchivedFile:
+        return ArchivedFile.from_open_file_pieces(
+            self.file_metadata, pieces, self.gtids_before_file, self.after, origin=self.origin
+        )
 
 
 def _bytes_received(row: FileRow) -> int:
@@ -123,7 +125,7 @@ class PieceWriter:
         *,
         log: ChannelLog,
         catalogue: Catalogue,
-        runner: Runner,
+        runner: ThreadRunner,
         leads: Callable[[], bool],
         has: Callable[[FileRow], bool],
         refresh: Callable[[], Awaitable[None]],
@@ -177,7 +179,7 @@ class PieceWriter:
     async def _upload_due_pieces(self, every: float) -> None:
         follows = False
         for row in [row for row in self._log.state.files if not self._has(row)]:
-            known = self._catalogue.in_pieces(row.ordinal)
+            known = self._catalogue.get_partially_archived_file(row.ordinal)
             if _first_stored_offset(row) > (known.size if known is not None else 0):
                 # Skip this file, because bytes that were not archived yet have been purged from its
                 # beginning.
@@ -188,28 +190,30 @@ class PieceWriter:
                 return
             follows = True
             try:
-                if not await self._write(row, known, every) and row.closed:
+                if not await self._upload_new_bytes_if_due(row, known, every) and row.closed:
                     return
             except PurgedWhileReadingError:
                 return
 
-    async def _write(self, row: FileRow, known: ArchivedFile | None, every: float) -> bool:
+    async def _upload_new_bytes_if_due(
+        self, row: FileRow, known: ArchivedFile | None, every: float
+    ) -> bool:
         """Upload the bytes of a binlog file that are not archived yet, if an upload is due. Return
         whether the archive now has all received bytes of the file.
         """
         if known is not None and not await self._pieces_match_log(known, row):
             return False
-        pieces = Pieces(row.ordinal, row.served_name)
-        if known is not None and known.pieces is not None:
-            pieces = known.pieces
+        pieces = BinlogPieceSet(row.ordinal, row.served_name)
+        if known is not None and known.open_file_pieces is not None:
+            pieces = known.open_file_pieces
         there = pieces.last.end if pieces.last is not None else 0
         missing = _bytes_received(row) - there
         if not missing and known is not None and known.row.closed == row.closed:
             return True
-        if not self._is_due(row, missing):
+        if not self._is_upload_due(row, missing):
             return False
         began = trio.current_time()
-        held = _FileSnapshot.now(self._log.state, row, known)
+        held = _FileSnapshot.from_relay_state(self._log.state, row, known)
         # Upload from the end of the last completely archived transaction. Parts of an unfinished
         # transaction that are already in the archive are compared with the local file.
         written = await self._upload_pieces_from(there, held, pieces)
@@ -218,7 +222,7 @@ class PieceWriter:
         if not row.closed:
             self._next_at = began + every
         self._compared.add(row.ordinal)
-        self._catalogue.update_cached_pieces(row.ordinal, held.in_pieces(written))
+        self._catalogue.update_cached_pieces(row.ordinal, held.to_archived_file(written))
         return True
 
     async def _pieces_match_log(self, known: ArchivedFile, row: FileRow) -> bool:
@@ -238,26 +242,29 @@ class PieceWriter:
         if is_same and known.size > size and not row.closed:
             return False
         if is_same and known.size <= size:
-            there = await self._runner(known.chunk, self._store, len(known.chunks) - 1)
+            there = await self._runner(
+                known.read_chunk, self._store, len(known.stored_chunk_sizes) - 1
+            )
             start = max(known.size - len(there), _first_stored_offset(row))
-            own = await self._read(row, start, known.size)
+            own = await self._read_local_file_range(row, start, known.size)
             is_same = there.endswith(own)
         if not is_same:
             raise ConflictError(
-                f"{known.key} in {self._store.shown} belongs to another file: its content differs "
+                f"{known.key} in {self._store.display_location} belongs "
+                "to another file: its content differs "
                 f"from this node's {row.served_name}"
             )
         self._compared.add(row.ordinal)
         return True
 
-    def _is_due(self, row: FileRow, missing: int) -> bool:
+    def _is_upload_due(self, row: FileRow, missing: int) -> bool:
         if row.closed:
             return missing <= CLOSED_FILE_BACKLOG_BYTES_MAX
         return missing >= IMMEDIATE_UPLOAD_BYTES or trio.current_time() >= self._next_at
 
     async def _upload_pieces_from(
-        self, start: int, held: _FileSnapshot, pieces: Pieces
-    ) -> Pieces | None:
+        self, start: int, held: _FileSnapshot, pieces: BinlogPieceSet
+    ) -> BinlogPieceSet | None:
         """Upload a binlog file's bytes from offset `start` on as small objects (pieces), and return
         all pieces of the file.
 
@@ -269,20 +276,22 @@ class PieceWriter:
             if not self._should_keep_uploading(held, held.size - start):
                 return None
             end = min(start + CHUNK_BYTES, held.size)
-            piece = Piece(start, end, 0 if end == held.size else MID_TRANSACTION_LEVEL)
-            is_new = await self._put(piece, held, pieces)
+            piece = BinlogPiece(start, end, 0 if end == held.size else MID_TRANSACTION_MERGE_LEVEL)
+            is_new = await self._upload_piece(piece, held, pieces)
             pieces, start = pieces.with_piece(piece), end
-        if held.row.closed and not is_new:
+        if held.file_metadata.closed and not is_new:
             # Upload an empty object whose metadata says that the binlog file is closed, because the
             # objects uploaded so far may describe the file as open.
-            piece = Piece(held.size, held.size)
-            await self._put(piece, held, pieces)
+            piece = BinlogPiece(held.size, held.size)
+            await self._upload_piece(piece, held, pieces)
             return pieces.with_piece(piece)
-        first = _first_stored_offset(self._log.state.file(held.row.ordinal) or held.row)
+        first = _first_stored_offset(
+            self._log.state.file(held.file_metadata.ordinal) or held.file_metadata
+        )
         while (
             joined := pieces.plan_merged_piece(CHUNK_BYTES)
         ) is not None and joined.start >= first:
-            await self._put(joined, held, pieces)
+            await self._upload_piece(joined, held, pieces)
             pieces = pieces.with_piece(joined)
         return pieces
 
@@ -291,15 +300,17 @@ class PieceWriter:
         no longer the leader, or if the file was closed with more than
         `CLOSED_FILE_BACKLOG_BYTES_MAX` bytes left to upload.
         """
-        has_closed = self._log.state.files[-1].ordinal != held.row.ordinal
+        has_closed = self._log.state.files[-1].ordinal != held.file_metadata.ordinal
         return self._leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
 
-    async def _put(self, piece: Piece, held: _FileSnapshot, pieces: Pieces) -> bool:
+    async def _upload_piece(
+        self, piece: BinlogPiece, held: _FileSnapshot, pieces: BinlogPieceSet
+    ) -> bool:
         """Upload one byte range (piece) of a binlog file to the archive. Return False if an
         identical piece already existed.
         """
-        key, file = pieces.key(piece), held.in_pieces(pieces)
-        data = await self._read(held.row, piece.start, piece.end)
+        key, file = pieces.object_key(piece), held.to_archived_file(pieces)
+        data = await self._read_local_file_range(held.file_metadata, piece.start, piece.end)
         packed = await self._runner(file.encode_piece, piece, data, self._compression)
         try:
             await self._runner(self._store.put, key, packed)
@@ -313,7 +324,7 @@ class PieceWriter:
         metrics.ARCHIVE_BYTES.inc(len(packed))
         return True
 
-    async def _read(self, row: FileRow, start: int, end: int) -> bytes:
+    async def _read_local_file_range(self, row: FileRow, start: int, end: int) -> bytes:
         """Read a byte range of a file from the log. Offsets count from the file's original
         beginning, even if that has since been cut off.
         """
@@ -343,10 +354,10 @@ class PieceWriter:
         self._next_tidying_at = trio.current_time() + SUPERSEDED_PIECE_KEEP_SECONDS
         not_needed: set[str] = set()
         for pieces in find_pieces(await self._runner(self._store.names, PIECES_KEY_PREFIX)):
-            entry = self._catalogue.entry(pieces.ordinal)
+            entry = self._catalogue.get_whole_file(pieces.ordinal)
             is_archived = entry is not None and entry.row.served_name == pieces.name
-            gone = pieces.all if is_archived else pieces.superseded()
-            not_needed.update(pieces.key(piece) for piece in gone)
+            gone = pieces.all if is_archived else pieces.list_superseded_pieces()
+            not_needed.update(pieces.object_key(piece) for piece in gone)
         try:
             for key in sorted(not_needed & self._not_needed):
                 await self._runner(self._store.delete, key)

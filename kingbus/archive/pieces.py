@@ -7,7 +7,7 @@ depend on the kind of store, or on when a piece is written.
 Two leaders may briefly write pieces at the same time. Both read from the same log, so pieces may
 overlap but never differ, and a reader picks a set that covers the file. A piece normally ends where
 a transaction ends. If the transaction continues in the next piece, the piece's `level` is
-`MID_TRANSACTION_LEVEL`.
+`MID_TRANSACTION_MERGE_LEVEL`.
 """
 
 import json
@@ -17,11 +17,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.archive.chunks import CHUNK_BYTES, decompress_chunk, pack, read_with_retry_on_damage
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.chunks import (
+    CHUNK_BYTES,
+    compress_chunk,
+    decompress_chunk,
+    read_with_retry_on_damage,
+)
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.archive.store import Store
 from kingbus.crc import crc32
-from kingbus.texts import unreadable
+from kingbus.texts import describe_json_error
 
 PIECES_KEY_PREFIX: Final = "open/"
 HEADER_LINE_READ_BYTES: Final = 64 << 10
@@ -30,7 +35,7 @@ file. Only a large GTID set makes the line longer, which takes a second request.
 """
 HEADER_LINE_BYTES_MAX: Final = 64 << 20
 PIECE_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
-MID_TRANSACTION_LEVEL: Final = -1
+MID_TRANSACTION_MERGE_LEVEL: Final = -1
 PIECES_PER_JOIN: Final = 16
 """The number of consecutive small pieces that are joined into one. Each level of joining uploads
 every byte again: with a piece every 30 s, that happens three times in a day and a half.
@@ -42,40 +47,40 @@ _PIECE_KEY_PATTERN: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Piece:
+class BinlogPiece:
     """The byte range `start` to `end` of a binlog file, as the relay stores the file.
 
-    An empty piece only marks that the file is closed. `level` is the number of rounds of joining
-    that produced the piece.
+    An empty piece only marks that the file is closed. `merge_level` is the number of rounds of
+    joining that produced the piece.
     """
 
     start: int
     end: int
-    level: int = 0
+    merge_level: int = 0
 
     @property
     def size(self) -> int:
         return self.end - self.start
 
     @property
-    def is_whole(self) -> bool:
+    def ends_at_transaction_end(self) -> bool:
         """Whether this uploaded byte range of a binlog file ends at the end of a transaction."""
-        return self.level != MID_TRANSACTION_LEVEL
+        return self.merge_level != MID_TRANSACTION_MERGE_LEVEL
 
 
-class Pieces:
+class BinlogPieceSet:
     """The immutable set of all pieces of one binlog file. A piece is a byte range that was uploaded
     to the archive while the file was open.
     """
 
-    def __init__(self, ordinal: int, name: str, pieces: Iterable[Piece] = ()) -> None:
+    def __init__(self, ordinal: int, name: str, pieces: Iterable[BinlogPiece] = ()) -> None:
         """Work out which of the uploaded byte ranges are needed to read the binlog file. `name` is
         the file name that replicas see.
         """
         self.ordinal = ordinal
         self.name = name
         self.all = frozenset(pieces)
-        self.last: Piece | None = None
+        self.last: BinlogPiece | None = None
         """The uploaded byte range that ends with the binlog file's last completely archived
         transaction; None if no transaction is completely archived.
         """
@@ -84,7 +89,7 @@ class Pieces:
             if piece.start > reach:
                 break
             reach = max(reach, piece.end)
-            if piece.is_whole and (
+            if piece.ends_at_transaction_end and (
                 self.last is None or _last_piece_sort_key(piece) > _last_piece_sort_key(self.last)
             ):
                 self.last = piece
@@ -93,22 +98,22 @@ class Pieces:
         the slice of its bytes that is needed.
         """
 
-    def _choose_covering_pieces(self, end: int) -> Sequence[tuple[Piece, slice]]:
+    def _choose_covering_pieces(self, end: int) -> Sequence[tuple[BinlogPiece, slice]]:
         """Choose few pieces that cover the file up to the offset `end`. The pieces must have no gap
         before that offset.
 
         A piece that ends inside a transaction is used only if no other piece covers its range,
         because its writer may have been interrupted.
         """
-        found: list[tuple[Piece, slice]] = []
+        found: list[tuple[BinlogPiece, slice]] = []
         left = sorted(self.all, reverse=True)
-        at, whole, part = 0, Piece(0, 0), Piece(0, 0)
+        at, whole, part = 0, BinlogPiece(0, 0), BinlogPiece(0, 0)
         while at < end:
             while left and left[-1].start <= at:
                 piece = left.pop()
-                if piece.is_whole and piece.end > whole.end:
+                if piece.ends_at_transaction_end and piece.end > whole.end:
                     whole = piece
-                elif not piece.is_whole and piece.end > part.end:
+                elif not piece.ends_at_transaction_end and piece.end > part.end:
                     part = piece
             best = whole if whole.end > at else part
             stop = min(best.end, end)
@@ -117,24 +122,24 @@ class Pieces:
         return found
 
     def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Pieces):
+        if not isinstance(other, BinlogPieceSet):
             return NotImplemented
         return (self.ordinal, self.name, self.all) == (other.ordinal, other.name, other.all)
 
     def __hash__(self) -> int:
         return hash((self.ordinal, self.name, self.all))
 
-    def key(self, piece: Piece) -> str:
-        level = piece.level if piece.is_whole else "part"
+    def object_key(self, piece: BinlogPiece) -> str:
+        level = piece.merge_level if piece.ends_at_transaction_end else "part"
         return (
             f"{PIECES_KEY_PREFIX}"
             f"{self.ordinal:010}-{self.name}-{piece.start:012}-{piece.end:012}-{level}"
         )
 
-    def with_piece(self, piece: Piece) -> "Pieces":
-        return Pieces(self.ordinal, self.name, {*self.all, piece})
+    def with_piece(self, piece: BinlogPiece) -> "BinlogPieceSet":
+        return BinlogPieceSet(self.ordinal, self.name, {*self.all, piece})
 
-    def plan_merged_piece(self, bytes_max: int) -> Piece | None:
+    def plan_merged_piece(self, bytes_max: int) -> BinlogPiece | None:
         """Plan the merge of a binlog file's last `PIECES_PER_JOIN` uploaded byte ranges (pieces)
         into one larger object, and return the merged range.
 
@@ -144,28 +149,28 @@ class Pieces:
         last = [piece for piece, _ in self.parts[-PIECES_PER_JOIN:]]
         if (
             len(last) < PIECES_PER_JOIN
-            or len({piece.level for piece in last}) > 1
-            or not last[0].is_whole
+            or len({piece.merge_level for piece in last}) > 1
+            or not last[0].ends_at_transaction_end
         ):
             return None
-        joined = Piece(last[0].start, last[-1].end, last[0].level + 1)
+        joined = BinlogPiece(last[0].start, last[-1].end, last[0].merge_level + 1)
         return joined if joined.size <= bytes_max else None
 
-    def superseded(self) -> list[Piece]:
+    def list_superseded_pieces(self) -> list[BinlogPiece]:
         """Return the uploaded byte ranges (pieces) of this binlog file that a larger piece
         contains, and that can therefore be deleted from the archive.
         """
-        found: list[Piece] = []
-        larger = Piece(0, 0)
-        for piece in sorted(self.all, key=lambda each: (each.start, -each.end, -each.level)):
+        found: list[BinlogPiece] = []
+        larger = BinlogPiece(0, 0)
+        for piece in sorted(self.all, key=lambda each: (each.start, -each.end, -each.merge_level)):
             if piece.size and piece.end <= larger.end:
                 found.append(piece)
-            elif piece.is_whole and piece.end > larger.end:
+            elif piece.ends_at_transaction_end and piece.end > larger.end:
                 larger = piece
         return found
 
 
-def _last_piece_sort_key(piece: Piece) -> tuple[int, bool, int]:
+def _last_piece_sort_key(piece: BinlogPiece) -> tuple[int, bool, int]:
     """Return a sort key that is highest for the uploaded byte range (piece) that reaches furthest
     into a binlog file.
 
@@ -175,21 +180,21 @@ def _last_piece_sort_key(piece: Piece) -> tuple[int, bool, int]:
     return piece.end, not piece.size, piece.size
 
 
-def find_pieces(keys: Iterable[str]) -> list[Pieces]:
+def find_pieces(keys: Iterable[str]) -> list[BinlogPieceSet]:
     """Group object keys into the pieces of each file, in the order of the files. Keys that are not
     pieces are ignored.
     """
-    found: dict[tuple[int, str], list[Piece]] = defaultdict(list)
+    found: dict[tuple[int, str], list[BinlogPiece]] = defaultdict(list)
     for key in keys:
         if (match := _PIECE_KEY_PATTERN.fullmatch(key)) is None:
             continue
         ordinal, name, start, end, level = match.groups()
-        piece = Piece(
-            int(start), int(end), MID_TRANSACTION_LEVEL if level == "part" else int(level)
+        piece = BinlogPiece(
+            int(start), int(end), MID_TRANSACTION_MERGE_LEVEL if level == "part" else int(level)
         )
         if piece.start <= piece.end:
             found[int(ordinal), name].append(piece)
-    return [Pieces(ordinal, name, found[ordinal, name]) for ordinal, name in sorted(found)]
+    return [BinlogPieceSet(ordinal, name, found[ordinal, name]) for ordinal, name in sorted(found)]
 
 
 def key_after_file_pieces(ordinal: int) -> str:
@@ -205,12 +210,12 @@ def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str
     """
     content = {"size": len(data), "crc32": crc32(data), "compression": compression}
     line = json.dumps({**fields, "content": content}).encode()
-    return line + b"\n" + pack(data, compression)
+    return line + b"\n" + compress_chunk(data, compression)
 
 
 def read_piece_header(store: Store, key: str) -> dict[str, Any]:
     """Read a piece's JSON header line, which describes the file. Blocks, and raises StoreError or
-    DamagedError.
+    DamagedObjectError.
     """
 
     def read() -> bytes:
@@ -224,23 +229,25 @@ def read_piece_header(store: Store, key: str) -> dict[str, Any]:
                 return fields
         except ValueError:
             pass
-        raise DamagedError(f"{key} is not a piece of a file")
+        raise DamagedObjectError(f"{key} is not a piece of a file")
 
     return read_with_retry_on_damage(read, fields_in)
 
 
 def decode_piece_object(found: bytes, key: str) -> bytes:
-    """Extract and verify the binlog bytes in a piece's object. Raises DamagedError."""
+    """Extract and verify the binlog bytes in a piece's object. Raises DamagedObjectError."""
     line, _, packed = found.partition(b"\n")
     try:
         content = json.loads(line)["content"]
         data = decompress_chunk(packed, str(content["compression"]), int(content["size"]))
         if crc32(data) != content["crc32"]:
-            raise DamagedError(
+            raise DamagedObjectError(
                 "the checksum of the binlog data does not match the checksum stored at upload"
             )
     except (ValueError, KeyError, TypeError) as error:
-        raise DamagedError(f"{key} is not a piece of a file: {unreadable(error)}") from error
-    except DamagedError as error:
-        raise DamagedError(f"{key}: {error}") from error
+        raise DamagedObjectError(
+            f"{key} is not a piece of a file: {describe_json_error(error)}"
+        ) from error
+    except DamagedObjectError as error:
+        raise DamagedObjectError(f"{key}: {error}") from error
     return data

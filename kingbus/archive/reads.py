@@ -18,7 +18,7 @@ from kingbus.log import get_logger
 from kingbus.retention.protocols import MemberCalls
 from kingbus.transport.errors import PeerUnreachableError
 
-CALL_METHOD: Final = "archive-reads"
+ARCHIVE_READS_RPC_METHOD: Final = "archive-reads"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
 RECENT_READ_SECONDS: Final = 30.0
 """How long a file counts as being read after the last request for its bytes."""
@@ -52,8 +52,8 @@ class ReadTrackingStore:
     # The remaining methods pass calls on to the wrapped store unchanged.
 
     @property
-    def shown(self) -> str:
-        return self._store.shown
+    def display_location(self) -> str:
+        return self._store.display_location
 
     def size(self, key: str) -> int | None:
         return self._store.size(key)
@@ -70,11 +70,11 @@ class ReadTrackingStore:
     def delete(self, key: str) -> None:
         self._store.delete(key)
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
-        return self._store.drop_unfinished(prefix, older_than_seconds)
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
+        return self._store.abort_stale_uploads(prefix, older_than_seconds)
 
 
-class ArchiveReads:
+class ArchiveReaderTracker:
     """Collects the archived files that are being read, on this node and on the other members.
 
     `dumped` returns the names of the files that this node's dumps are reading. `others` returns the
@@ -95,7 +95,7 @@ class ArchiveReads:
         self._others = others
         self._answered_at: dict[int, float] = {}
 
-    def here(self) -> set[str]:
+    def files_read_on_this_node(self) -> set[str]:
         """Return the keys of the files recently read on this node, and the names of the files that
         its dumps are reading.
         """
@@ -103,16 +103,16 @@ class ArchiveReads:
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
         """Answer the leader's request for the files that this node is reading."""
-        return json.dumps({"read": sorted(self.here())}).encode()
+        return json.dumps({"read": sorted(self.files_read_on_this_node())}).encode()
 
-    async def everywhere(self) -> set[str] | None:
+    async def fetch_files_read_in_cluster(self) -> set[str] | None:
         """Return the files that are being read on any member; None if some member has not reported
         its files.
         """
-        found: list[set[str] | None] = [self.here()]
+        found: list[set[str] | None] = [self.files_read_on_this_node()]
 
         async def ask(member: int) -> None:
-            found.append(await self._ask(member))
+            found.append(await self._fetch_files_read_by_member(member))
 
         async with trio.open_nursery() as nursery:
             for each in self._others():
@@ -120,11 +120,11 @@ class ArchiveReads:
         known = [each for each in found if each is not None]
         return set().union(*known) if len(known) == len(found) else None
 
-    async def _ask(self, member: int) -> set[str] | None:
+    async def _fetch_files_read_by_member(self, member: int) -> set[str] | None:
         now = trio.current_time()
         try:
             reply = await self._transport.call(
-                member, CALL_METHOD, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
+                member, ARCHIVE_READS_RPC_METHOD, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
             )
             if reply.status == 200:
                 body: Any = json.loads(reply.body)

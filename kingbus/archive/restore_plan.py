@@ -19,15 +19,15 @@ from kingbus.archive.backup_lists import (
 )
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError
-from kingbus.archive.origin import numbered, unpacked
+from kingbus.archive.origin import expand_file_name_ranges, offset_binlog_name
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.units import format_size
 from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
-from kingbus.servers.server_info import GTID
+from kingbus.servers.server_info import GTID_MODE
 from kingbus.state.backups import Backup
-from kingbus.state.by_position import has_only_gtids, inherited_settings
-from kingbus.texts import counted, quote_shell_word
+from kingbus.state.by_position import all_transactions_have_gtids, settings_for_next_connection
+from kingbus.texts import format_count_with_noun, quote_shell_word
 
 LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
 """The maximum ratio of a file's size in the log to its original size. The log adds a packet header
@@ -45,13 +45,13 @@ class RestoreError(ArchiveError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
-    """The plan of a restore. `files` are written to the log, oldest first. `left` are the older
-    files, which will be served only from the archive.
+class RestorePlan:
+    """The plan of a restore. `files_to_restore` are written to the log, oldest first.
+    `files_left_in_archive` are the older files, which will be served only from the archive.
     """
 
-    files: Sequence[ArchivedFile]
-    left: Sequence[ArchivedFile]
+    files_to_restore: Sequence[ArchivedFile]
+    files_left_in_archive: Sequence[ArchivedFile]
     names: FileNamesWithEpochs
     """The names of all binlog files that precede the first restored file, in order. The restored
     relay must not reuse these names.
@@ -60,44 +60,46 @@ class Plan:
     """The properties of each source server, by epoch. An epoch numbers the binlog files of one
     source server.
     """
-    index: int
+    snapshot_raft_index: int
     """The Raft index of the snapshot with which the restored log begins. It is higher than every
     index recorded in the archive, so that the restored binlog files sort after the archived files.
     """
-    identity: int
-    """The number from which the relay's server id and UUID are derived; see `Origin.identity`."""
+    relay_identity_seed: int
+    """The number from which the relay's server id and UUID are derived; see
+    `Origin.relay_identity_seed`.
+    """
     backups: Mapping[str, Backup]
     """The registered backups by name. They include the placeholder `UNKNOWN_BACKUPS_NAME` if the
     archive's list is missing or may be incomplete.
     """
-    filtered: Sequence[FilteredReplica] | None = None
+    filtered_replicas: Sequence[FilteredReplica] | None = None
     """The replicas that receive only some tables; None if the archive does not record them."""
 
     @property
-    def bytes(self) -> int:
-        return sum(file.size for file in self.files)
+    def total_bytes(self) -> int:
+        return sum(file.size for file in self.files_to_restore)
 
     @property
-    def given_up(self) -> GtidSet:
+    def declared_lost_gtids(self) -> GtidSet:
         """The GTIDs in the restored range that an operator had declared lost."""
-        last = self.files[-1]
-        return GtidSet.parse(last.origin.given_up).intersect(last.after)
+        last = self.files_to_restore[-1]
+        return GtidSet.parse(last.origin.declared_lost_gtids).intersect(last.after)
 
     @property
     def gtid_mode(self) -> bool:
-        return all(map(has_only_gtids, self.sources.values()))
+        return all(map(all_transactions_have_gtids, self.sources.values()))
 
 
 def plan_restore(
-    catalogue: Catalogue, *, room: int, mode: str = GTID, first: str = "", last: str = ""
-) -> Plan:
+    catalogue: Catalogue, *, room: int, mode: str = GTID_MODE, first: str = "", last: str = ""
+) -> RestorePlan:
     """Choose the archived files to restore into a log that has `room` bytes of space.
 
     `first` and `last` name the files to begin and end with, instead of the oldest and the newest.
     `mode` says how to replicate from the source if the archive does not record that. Blocks, and
     raises RestoreError or StoreError.
     """
-    shown, files = catalogue.store.shown, catalogue.files()
+    shown, files = catalogue.store.display_location, catalogue.files()
     chosen = _files_in_range(files, shown, first=first, last=last)
     _refuse_damaged_entries(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
@@ -109,23 +111,25 @@ def plan_restore(
     fitting = _newest_files_that_fit(chosen, room)
     listed = _read_own_backup_list(catalogue)
     backups = dict(listed.backups) if listed is not None else {}
-    if listed is None or not listed.is_kept_current:
-        backups[UNKNOWN_BACKUPS_NAME] = Backup(files[0].before.copy(), int(time.time()))
-    return Plan(
-        files=fitting,
-        left=chosen[: len(chosen) - len(fitting)],
+    if listed is None or not listed.all_members_update_list:
+        backups[UNKNOWN_BACKUPS_NAME] = Backup(files[0].gtids_before.copy(), int(time.time()))
+    return RestorePlan(
+        files_to_restore=fitting,
+        files_left_in_archive=chosen[: len(chosen) - len(fitting)],
         names=_list_earlier_file_names(files, fitting[0]),
         sources=_find_sources_by_epoch(files, mode),
-        index=max(1, *(file.row.last_index for file in files)),
-        identity=listed.identity if listed is not None else fitting[-1].origin.identity,
-        backups=backups,
-        filtered=listed.filtered
+        snapshot_raft_index=max(1, *(file.row.last_index for file in files)),
+        relay_identity_seed=listed.writer_cluster_identity
         if listed is not None
-        else _filtered_without_list(catalogue, files[-1]),
+        else fitting[-1].origin.relay_identity_seed,
+        backups=backups,
+        filtered_replicas=listed.table_filtered_replicas
+        if listed is not None
+        else _infer_filtered_replicas(catalogue, files[-1]),
     )
 
 
-def _filtered_without_list(
+def _infer_filtered_replicas(
     catalogue: Catalogue, newest: ArchivedFile
 ) -> Sequence[FilteredReplica] | None:
     """Decide what a restore assumes about replicas that receive only some tables, when the archive
@@ -136,7 +140,7 @@ def _filtered_without_list(
     """
     source = newest.origin.source
     is_imported = source is not None and not source.source_address
-    is_expected = is_imported or not newest.origin.identity
+    is_expected = is_imported or not newest.origin.relay_identity_seed
     return () if is_expected and not find_backup_list_keys(catalogue.store) else None
 
 
@@ -147,7 +151,11 @@ def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
     listed, entries = read_newest_backup_list(catalogue.store), catalogue.entries()
     if not isinstance(listed, BackupList):
         return None
-    return listed if not entries or entries[-1].origin.identity == listed.identity else None
+    return (
+        listed
+        if not entries or entries[-1].origin.relay_identity_seed == listed.writer_cluster_identity
+        else None
+    )
 
 
 def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
@@ -157,14 +165,14 @@ def reload_file_description(catalogue: Catalogue, file: ArchivedFile) -> Archive
     A cluster that is still running merges the partial uploads, later replaces them by the whole
     file, and soon deletes the old objects. Blocks, and raises StoreError.
     """
-    if file.pieces is None:
+    if file.open_file_pieces is None:
         return file
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     ordinal = file.row.ordinal
-    found = catalogue.entry(ordinal) or catalogue.in_pieces(ordinal)
-    if found is None or (found.row.served_name, found.before) != (
+    found = catalogue.get_whole_file(ordinal) or catalogue.get_partially_archived_file(ordinal)
+    if found is None or (found.row.served_name, found.gtids_before) != (
         file.row.served_name,
-        file.before,
+        file.gtids_before,
     ):
         return file
     return found if found.size >= file.size else file
@@ -202,7 +210,7 @@ def _refuse_damaged_entries(
         if is_before or (ends and ordinal > chosen[-1].row.ordinal):
             continue
         raise RestoreError(
-            f"an entry in {catalogue.store.shown} cannot be read: {why}",
+            f"an entry in {catalogue.store.display_location} cannot be read: {why}",
             hint=_gap_hint(
                 [file for file in chosen if file.row.ordinal < ordinal],
                 [file for file in chosen if file.row.ordinal > ordinal],
@@ -219,9 +227,11 @@ def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
         names = f"{before.row.served_name} and {after.row.served_name}"
         missing = after.row.ordinal - before.row.ordinal - 1
         if missing:
-            what = f"{counted(missing, 'file')} between {names}"
-        elif not before.is_before(after.row, after.before):
-            gtids = after.before.subtract(before.after) or before.after.subtract(after.before)
+            what = f"{format_count_with_noun(missing, 'file')} between {names}"
+        elif not before.is_continued_by(after.row, after.gtids_before):
+            gtids = after.gtids_before.subtract(before.after) or before.after.subtract(
+                after.gtids_before
+            )
             what = f"the transactions {gtids} between {names}"
         else:
             continue
@@ -244,12 +254,12 @@ def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> 
     return "; ".join(ways) or "The archive has no other binlog file that could be restored."
 
 
-def damage_hint(plan: Plan, file: ArchivedFile) -> str:
+def build_damaged_file_hint(plan: RestorePlan, file: ArchivedFile) -> str:
     """Return a hint on how to restore the files before or after a file that turned out to be
     damaged.
     """
     at = file.row.ordinal
-    every = [*plan.left, *plan.files]
+    every = [*plan.files_left_in_archive, *plan.files_to_restore]
     return _gap_hint(
         [each for each in every if each.row.ordinal < at],
         [each for each in every if each.row.ordinal > at],
@@ -288,7 +298,7 @@ def _find_sources_by_epoch(files: Sequence[ArchivedFile], mode: str) -> dict[int
         if file.origin.source is not None:
             found.setdefault(file.row.epoch, file.origin.source)
     modes = [source.mode for _, source in sorted(found.items()) if source.mode]
-    kept = inherited_settings(found[max(found)]) if found else {}
+    kept = settings_for_next_connection(found[max(found)]) if found else {}
     for file in files:
         version = file.row.start.server_version
         found.setdefault(
@@ -309,7 +319,7 @@ def _list_earlier_file_names(
     """Return the names of all files before `first`, including files that are not in the archive."""
     count = first.row.ordinal - 1
     for file in reversed(files):
-        names = unpacked(file.origin.names)
+        names = expand_file_name_ranges(file.origin.names)
         if file.row.ordinal >= first.row.ordinal and len(names) == file.row.ordinal - 1:
             return names[:count]
     return _guess_earlier_file_names(files, count)
@@ -333,7 +343,7 @@ def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> File
     back = 0
     while len(free) < oldest.ordinal - 1:
         back += 1
-        name = numbered(oldest.name, -back) or f"unknown-{back}"
+        name = offset_binlog_name(oldest.name, -back) or f"unknown-{back}"
         if name not in taken:
             free.append(name)
     names: FileNamesWithEpochs = []
@@ -344,7 +354,7 @@ def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> File
             names.append((free[ordinal - 1], 0))
         # This file is missing from the archive, so derive its name from the previous file's name.
         else:
-            name = numbered(names[-1][0], 1)
+            name = offset_binlog_name(names[-1][0], 1)
             names.append((name if name and name not in taken else f"missing-{ordinal}", 0))
     return names
 
@@ -352,8 +362,8 @@ def _guess_earlier_file_names(files: Sequence[ArchivedFile], count: int) -> File
 def _infer_names_already_used(file: ArchivedFile) -> Iterator[str]:
     """Yield the binlog file names that must have been taken already when the relay named this file.
 
-    The relay adds a prefix to avoid reusing a name (`RelayState.free_name`), so `e2-binlog.000001`
-    shows that `binlog.000001` was taken.
+    The relay adds a prefix to avoid reusing a name (`RelayState.choose_unique_file_name`), so
+    `e2-binlog.000001` shows that `binlog.000001` was taken.
     """
     name, number = file.row.name, 1
     while name != file.row.served_name and number < len(file.row.served_name):

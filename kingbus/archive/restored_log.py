@@ -17,9 +17,9 @@ from threading import Event
 from typing import Final, TypeVar, TypeVarTuple
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
+from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
 from kingbus.archive.file_stream import FileStream
-from kingbus.archive.restore_plan import Plan, RestoreError, damage_hint
+from kingbus.archive.restore_plan import RestoreError, RestorePlan, build_damaged_file_hint
 from kingbus.archive.store import Store
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.membership.cluster import Cluster
@@ -34,9 +34,9 @@ from kingbus.pb.command_pb2 import (
     SourceSkip,
 )
 from kingbus.raft.types import Entry, EntryType, HardState, Snapshot
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row
+from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.state.command import encode
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
@@ -68,7 +68,7 @@ class RestoredLog:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: RestorePlan,
         cluster: Cluster,
         *,
         directory: DataDirectory,
@@ -83,9 +83,9 @@ class RestoredLog:
         self._log = log
         self._database = database
         self._write_initial_snapshot(cluster, directory)
-        self.relays = Relays.load(database=database, log=log, runner=_forbid_thread_use)
+        self.relays = RelayStateMachine.load(database=database, log=log, runner=_forbid_thread_use)
         self._next_sequence = 0
-        self.newest = plan.files[-1]
+        self.newest = plan.files_to_restore[-1]
         """The last restored file. If the file was still open, it may have grown since the restore
         was planned.
         """
@@ -94,26 +94,26 @@ class RestoredLog:
         """Begin the restored Raft log with a snapshot of the state before the first restored binlog
         file, as if this member had received that snapshot from a leader.
         """
-        index = self._plan.index
+        index = self._plan.snapshot_raft_index
         state = RelayState()
-        state.skip(index)
-        state.drawn_identity = self._plan.identity
+        state.skip_log_entry(index)
+        state.drawn_identity = self._plan.relay_identity_seed
         state.backups = self._plan.backups
         state.names_used = UsedBinlogNames(self._plan.names)
         # Store a long list of used binlog file names in the compact format. Older kingbus versions
         # cannot read that format, but the new cluster has no other member yet.
         state.packs_names = state.should_compact_file_names
-        state.executed = self._plan.files[0].before.copy()
-        flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
+        state.executed = self._plan.files_to_restore[0].gtids_before.copy()
+        flavor = self._plan.sources[self._plan.files_to_restore[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:
             # Record that the source is MariaDB. Otherwise a relay that has earlier binlog files but
             # no recorded source connection assumes MySQL.
             state.source = ReceiverSession(flavor=flavor)
-        state.fallen = self._plan.files[0].row.fallen
+        state.fallen = self._plan.files_to_restore[0].row.fallen
         state.purged = state.executed.copy()
-        state.accepted_gap = missing_before(self._plan.files[0].row)
+        state.accepted_gap = missing_before(self._plan.files_to_restore[0].row)
         state.gap_keeps_files = bool(state.accepted_gap)
-        state.restored_given_up = self._plan.given_up
+        state.restored_given_up = self._plan.declared_lost_gtids
         record = state.to_record()
         snapshot = Snapshot(
             index=index,
@@ -130,7 +130,7 @@ class RestoredLog:
         write_start_file(directory, snapshot)
         self._database.finish_snapshot_install(snapshot, state=record, members=cluster.to_record())
 
-    def write(
+    def restore_files(
         self,
         store: Store,
         *,
@@ -154,70 +154,75 @@ class RestoredLog:
 
         with ThreadPoolExecutor(READ_AHEAD_CHUNKS) as threads:
             try:
-                files = (_with_retries(partial(renewed, file), wait) for file in self._plan.files)
+                files = (
+                    _with_retries(partial(renewed, file), wait)
+                    for file in self._plan.files_to_restore
+                )
                 chunks = _read_ahead(threads, store, files, wait)
-                yield from self._write_files(chunks, store.shown)
+                yield from self._write_files(chunks, store.display_location)
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
         # Write the list of replicas with table filters only after all events. The list is part of
         # the Raft command that selects the source server, and after that command the log accepts
         # events only from the selected server.
-        if self._plan.filtered:
-            choice = SourceChoice(number=1, filtered=self._plan.filtered)
+        if self._plan.filtered_replicas:
+            choice = SourceChoice(number=1, filtered=self._plan.filtered_replicas)
             self._append_raft_entries([encode(Command(source_choice=choice))])
         self._log.note_idle()
         self._database.sync()
 
     def _write_files(self, chunks: Iterator[_FileChunk], shown: str) -> Iterator[int]:
         epoch = -1
-        for file in self._plan.files:
+        for file in self._plan.files_to_restore:
             if file.row.missing_before and not self.relays.state.is_empty:
                 gap = AcceptGap(gtids=file.row.missing_before, keeps_files=True)
                 self._append_raft_entries([encode(Command(accept_gap=gap))])
             if file.row.epoch != epoch:
                 epoch = file.row.epoch
-                self._begin_session(epoch)
+                self._append_source_session_entry(epoch)
             try:
                 file, data = next(chunks)  # noqa: PLW2901 - as it is now
                 stream = FileStream(file, gtid_mode=self._plan.gtid_mode)
-                for left in range(len(file.chunks) - 1, -1, -1):
+                for left in range(len(file.stored_chunk_sizes) - 1, -1, -1):
                     self._append_event_batches(stream.feed(data))
                     yield len(data)
                     if left:
                         _, data = next(chunks)
                 self._append_event_batches(stream.finish())
-            except DamagedError as error:
-                hint = damage_hint(self._plan, file)
+            except DamagedObjectError as error:
+                hint = build_damaged_file_hint(self._plan, file)
                 raise RestoreError(f"{shown}: {error}", hint=hint) from error
             self._verify_restored_file(file)
-            self._store_last_gap(file)
+            self._record_trailing_skipped_range(file)
             self.newest = file
 
-    def _begin_session(self, epoch: int) -> None:
+    def _append_source_session_entry(self, epoch: int) -> None:
         session = ReceiverSession()
         session.CopyFrom(self._plan.sources[epoch])
         # Leave the member id of this recorded source connection empty, because the binlog files
         # come from the archive and no member received them from a source.
         session.epoch = epoch
         if self.relays.state.is_empty:
-            session.start_set = self._plan.files[0].before.encode()
+            session.start_set = self._plan.files_to_restore[0].gtids_before.encode()
         self._append_raft_entries([encode(Command(receiver_session=session))])
         self._next_sequence = 0
 
-    def _append_event_batches(self, batches: Sequence[tuple[Row, ServedBatch]]) -> None:
+    def _append_event_batches(
+        self, batches: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+    ) -> None:
         state = self.relays.state
         data = []
         for _, batch in batches:
             meta = EventBatch()
-            meta.CopyFrom(batch.meta)
+            meta.CopyFrom(batch.batch_metadata)
             meta.session, meta.sequence = state.session, self._next_sequence
             self._next_sequence += 1
             data.append(encode(Command(event_batch=meta), batch.packets))
         if data:
             self._append_raft_entries(data)
 
-    def _store_last_gap(self, file: ArchivedFile) -> None:
+    def _record_trailing_skipped_range(self, file: ArchivedFile) -> None:
         """Record a range of skipped events at the end of the binlog file, because a replica may be
         positioned at the end of that range.
         """
@@ -267,13 +272,13 @@ class RestoredLog:
         ):
             raise RestoreError(
                 f"{file.row.served_name} does not continue the previous file",
-                hint=damage_hint(self._plan, file),
+                hint=build_damaged_file_hint(self._plan, file),
             )
         if state.executed != file.after:
             raise RestoreError(
                 f"{file.row.served_name} has other transactions than the archive's catalogue "
                 "records for that file",
-                hint=damage_hint(self._plan, file),
+                hint=build_damaged_file_hint(self._plan, file),
             )
 
 
@@ -293,7 +298,7 @@ def _read_ahead(
         return file, chunk.result()
 
     for file in files:
-        for number in range(len(file.chunks)):
+        for number in range(len(file.stored_chunk_sizes)):
             read = partial(_read_chunk, store, file, number)
             reading.append((file, threads.submit(_with_retries, read, pause)))
             if len(reading) > READ_AHEAD_CHUNKS:
@@ -316,10 +321,10 @@ def _with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
 
 def _read_chunk(store: Store, file: ArchivedFile, number: int) -> bytes:
     try:
-        return file.chunk(store, number)
+        return file.read_chunk(store, number)
     except StoreError:
         if _is_object_missing(store, file):
-            raise DamagedError(f"{file.key} is missing") from None
+            raise DamagedObjectError(f"{file.key} is missing") from None
         raise
 
 

@@ -83,7 +83,7 @@ class S3Store:
                 raise StoreError(f"s3://{bucket}: {error}") from None
 
     @property
-    def shown(self) -> str:
+    def display_location(self) -> str:
         return f"s3://{self._bucket}/{self._prefix}"
 
     @property
@@ -91,7 +91,7 @@ class S3Store:
         return self._connection.client()
 
     @property
-    def _uploader(self) -> Any:
+    def _upload_client(self) -> Any:
         return self._connection.get_upload_client()
 
     def size(self, key: str) -> int | None:
@@ -112,14 +112,14 @@ class S3Store:
         with self._as_store_errors("GET", key):
             for left in reversed(range(READ_ATTEMPTS_MAX)):
                 try:
-                    self._read(key, start, size_max, data)
+                    self._read_remaining_range(key, start, size_max, data)
                     break
                 except (BotoCoreError, OSError, ValueError):
                     if not left or time.monotonic() > deadline:
                         raise
         return bytes(data)
 
-    def _read(self, key: str, start: int, size_max: int, data: bytearray) -> None:
+    def _read_remaining_range(self, key: str, start: int, size_max: int, data: bytearray) -> None:
         """Append the missing bytes of the range to `data`. Raises an error if the response is
         incomplete.
         """
@@ -149,7 +149,7 @@ class S3Store:
             for left in reversed(range(PUT_ATTEMPTS_MAX)):
                 try:
                     self._write_if_absent(
-                        self._uploader.put_object,
+                        self._upload_client.put_object,
                         key,
                         Body=data,
                         ContentMD5=_content_md5_header(data),
@@ -195,7 +195,7 @@ class S3Store:
         ]
         found.sort(key=lambda each: str(each.get("Initiated", "")), reverse=True)
         for each in found:
-            parts = self._parts(key, each["UploadId"])
+            parts = self._list_uploaded_parts(key, each["UploadId"])
             if parts is not None:
                 return _UnfinishedUpload(each["UploadId"], parts)
         return None
@@ -216,14 +216,14 @@ class S3Store:
                         "unfinished uploads cannot be listed (s3:ListBucketMultipartUploads): "
                         "after a restart a file is sent from its beginning, and what is left of "
                         "the upload stays until a lifecycle rule removes it",
-                        archive=self.shown,
+                        archive=self.display_location,
                     )
                 self._says_denied = False
             elif _s3_error_code(error) not in _NOT_FOUND_ERROR_CODES | _NOT_IMPLEMENTED_ERROR_CODES:
                 raise
         return found
 
-    def _parts(self, key: str, upload: str) -> "dict[int, _UploadedPart] | None":
+    def _list_uploaded_parts(self, key: str, upload: str) -> "dict[int, _UploadedPart] | None":
         """List an upload's parts by number; return None if the upload no longer exists or may not
         be listed.
         """
@@ -245,7 +245,7 @@ class S3Store:
             raise
         return parts
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
         """Abort the uploads that began more than `older_than_seconds` ago, and return their
         number.
         """
@@ -263,7 +263,7 @@ class S3Store:
 
     def _abort_multipart_upload(self, key: str, upload: str) -> None:
         known = self._unfinished.get(key)
-        if known is not None and known.upload == upload:
+        if known is not None and known.upload_id == upload:
             del self._unfinished[key]
         try:
             self._client.abort_multipart_upload(**self._bucket_and_key(key), UploadId=upload)
@@ -275,9 +275,9 @@ class S3Store:
         """Upload one part for `S3Upload`, and return the part's ETag."""
         with self._as_store_errors("upload", key):
             try:
-                reply = self._uploader.upload_part(
+                reply = self._upload_client.upload_part(
                     **self._bucket_and_key(key),
-                    UploadId=known.upload,
+                    UploadId=known.upload_id,
                     PartNumber=number,
                     Body=data,
                     ContentMD5=_content_md5_header(data),
@@ -289,19 +289,21 @@ class S3Store:
                 raise
             return str(reply["ETag"])
 
-    def complete(self, key: str, known: "_UnfinishedUpload", tags: list[str]) -> None:
+    def complete_multipart_upload(
+        self, key: str, known: "_UnfinishedUpload", tags: list[str]
+    ) -> None:
         """Complete a multipart upload for `S3Upload`, from the parts with these ETags."""
         parts = [{"PartNumber": at, "ETag": tag} for at, tag in enumerate(tags, start=1)]
         with self._as_store_errors("upload", key):
             try:
                 self._write_if_absent(
-                    self._uploader.complete_multipart_upload,
+                    self._upload_client.complete_multipart_upload,
                     key,
-                    UploadId=known.upload,
+                    UploadId=known.upload_id,
                     MultipartUpload={"Parts": parts},
                 )
             except ConflictError:
-                self._abort_multipart_upload(key, known.upload)
+                self._abort_multipart_upload(key, known.upload_id)
                 raise
             except ClientError as error:
                 if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES | _WRITE_CONFLICT_ERROR_CODES:
@@ -312,9 +314,9 @@ class S3Store:
     def _abort_and_raise_restart(
         self, key: str, known: "_UnfinishedUpload", error: ClientError
     ) -> None:
-        self._abort_multipart_upload(key, known.upload)
+        self._abort_multipart_upload(key, known.upload_id)
         raise StoreError(
-            f"{self.shown}{key}: {_error_text(error)}; restarting the upload"
+            f"{self.display_location}{key}: {_error_text(error)}; restarting the upload"
         ) from None
 
     def _bucket_and_key(self, key: str) -> dict[str, str]:
@@ -325,19 +327,19 @@ class S3Store:
         not every store supports If-None-Match.
         """
         if self.size(key) is not None:
-            raise ConflictError(f"{self.shown}{key} exists already")
+            raise ConflictError(f"{self.display_location}{key} exists already")
         try:
             call(**self._bucket_and_key(key), **options, IfNoneMatch="*")
         except ClientError as error:
             if _s3_error_code(error) in _OBJECT_EXISTS_ERROR_CODES:
-                raise ConflictError(f"{self.shown}{key} exists already") from None
+                raise ConflictError(f"{self.display_location}{key} exists already") from None
             if _s3_error_code(error) not in _NOT_IMPLEMENTED_ERROR_CODES:
                 raise
             call(**self._bucket_and_key(key), **options)
 
     @contextmanager
     def _as_store_errors(self, what: str, key: str) -> Iterator[None]:
-        place = f"{what} {self.shown}{key}"
+        place = f"{what} {self.display_location}{key}"
         try:
             yield
         except NoCredentialsError:
@@ -376,7 +378,7 @@ class S3Upload:
         number = len(self._tags) + 1
         if number > MULTIPART_PARTS_MAX:
             raise StoreError(
-                f"{self._store.shown}{self._key}: more than {MULTIPART_PARTS_MAX} parts"
+                f"{self._store.display_location}{self._key}: more than {MULTIPART_PARTS_MAX} parts"
             )
         md5 = hashlib.md5(data, usedforsecurity=False).hexdigest()
         part = self._known.parts.get(number)
@@ -388,7 +390,7 @@ class S3Upload:
         return not is_there
 
     def finish(self) -> None:
-        self._store.complete(self._key, self._known, self._tags)
+        self._store.complete_multipart_upload(self._key, self._known, self._tags)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -405,7 +407,7 @@ class _UploadedPart:
 class _UnfinishedUpload:
     """An unfinished multipart upload: its upload id, and its parts by number."""
 
-    upload: str
+    upload_id: str
     parts: dict[int, _UploadedPart] = field(default_factory=dict)
 
 

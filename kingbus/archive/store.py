@@ -31,7 +31,7 @@ class Store(Protocol):
     """The storage behind an archive, such as a directory or an S3 bucket."""
 
     @property
-    def shown(self) -> str:
+    def display_location(self) -> str:
         """The store's location as shown in messages, without secrets."""
         ...
 
@@ -65,7 +65,7 @@ class Store(Protocol):
         """Remove an object, which may be missing already."""
         ...
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
         """Remove the unfinished uploads that began more than `older_than_seconds` ago, and return
         their number.
         """

@@ -14,7 +14,7 @@ from typing import Final
 from kingbus.archive.archived_file import FILES_KEY_PREFIX, ArchivedFile
 from kingbus.archive.backup_lists import BACKUPS_KEY_PREFIX, read_newest_backup_list
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
+from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
 from kingbus.archive.file_notes import decode_search_notes
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
@@ -28,7 +28,7 @@ SHOWN_GTID_CHARACTERS_MAX: Final = 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fault:
+class ArchiveFault:
     """A problem found in the archive. `file` is the binlog file's name, or an object's key if the
     file's entry is unreadable.
     """
@@ -37,40 +37,40 @@ class Fault:
     problem: str
 
 
-def find_catalogue_faults(catalogue: Catalogue) -> Iterator[Fault]:
+def find_catalogue_faults(catalogue: Catalogue) -> Iterator[ArchiveFault]:
     """Yield the archive's problems that show without reading any binlog file: unreadable metadata,
     missing objects, gaps between files, and a damaged list of backups. Raises StoreError.
     """
     objects = set(catalogue.store.names(FILES_KEY_PREFIX))
     for key, why in sorted(catalogue.damaged.items()):
-        yield Fault(file=key, problem=why.removeprefix(key).lstrip(": "))
+        yield ArchiveFault(file=key, problem=why.removeprefix(key).lstrip(": "))
     for key, error in sorted(catalogue.locked.items()):
-        yield Fault(
+        yield ArchiveFault(
             file=key,
             problem=f"decrypting this object needs key {error.key_id}, which is not in the "
             "archive's key file",
         )
     yield from find_missing_files_and_gaps(catalogue.files(), objects)
-    if isinstance(listed := read_newest_backup_list(catalogue.store), DamagedError):
-        yield Fault(file=BACKUPS_KEY_PREFIX, problem=str(listed))
+    if isinstance(listed := read_newest_backup_list(catalogue.store), DamagedObjectError):
+        yield ArchiveFault(file=BACKUPS_KEY_PREFIX, problem=str(listed))
 
 
 def find_missing_files_and_gaps(
     files: Sequence[ArchivedFile], objects: Collection[str]
-) -> Iterator[Fault]:
+) -> Iterator[ArchiveFault]:
     """Yield a fault for each file whose object is missing, and for each gap between two files."""
     for file in files:
-        if file.pieces is None and file.key not in objects:
-            yield Fault(file=file.row.served_name, problem=f"{file.key} is missing")
+        if file.open_file_pieces is None and file.key not in objects:
+            yield ArchiveFault(file=file.row.served_name, problem=f"{file.key} is missing")
     for file, following in pairwise(files):
         if following.row.ordinal > file.row.ordinal + 1:
-            yield _build_gap_fault(file, following.row, following.before)
-        elif not file.is_before(following.row, following.before):
+            yield _build_gap_fault(file, following.row, following.gtids_before)
+        elif not file.is_continued_by(following.row, following.gtids_before):
             problem = f"does not continue {file.row.served_name}: it may belong to another cluster"
-            yield Fault(file=following.row.served_name, problem=problem)
+            yield ArchiveFault(file=following.row.served_name, problem=problem)
 
 
-def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
+def list_accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
     """Return the name of each archived binlog file before which an operator accepted missing
     transactions (`kingbus source accept-gap`), with the missing GTIDs.
 
@@ -85,7 +85,7 @@ def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
 
 def find_gap_before_local_log(
     files: Sequence[ArchivedFile], held: Sequence[FileRow]
-) -> Iterator[Fault]:
+) -> Iterator[ArchiveFault]:
     """Yield a fault if binlog files are missing between the newest archived file and the node's
     oldest local file. That happens if files were purged before they were archived.
     """
@@ -93,14 +93,16 @@ def find_gap_before_local_log(
         yield _build_gap_fault(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))
 
 
-def _build_gap_fault(file: ArchivedFile, following: FileRow, before: GtidSet) -> Fault:
+def _build_gap_fault(file: ArchivedFile, following: FileRow, before: GtidSet) -> ArchiveFault:
     missing = following.ordinal - file.row.ordinal - 1
     gtids = str(before.subtract(file.after))
     if len(gtids) > SHOWN_GTID_CHARACTERS_MAX:
         gtids = f"{gtids[:SHOWN_GTID_CHARACTERS_MAX]}..."
     count = f"{missing} files are" if missing > 1 else "a file is"
     with_gtids = f", with the transactions {gtids}" if gtids else ""
-    return Fault(file=following.served_name, problem=f"{count} missing before it{with_gtids}")
+    return ArchiveFault(
+        file=following.served_name, problem=f"{count} missing before it{with_gtids}"
+    )
 
 
 class FileCheck:
@@ -115,15 +117,15 @@ class FileCheck:
 
     @property
     def is_done(self) -> bool:
-        return self.next_chunk >= len(self.file.chunks)
+        return self.next_chunk >= len(self.file.stored_chunk_sizes)
 
     def read(self, catalogue: Catalogue) -> int:
-        """Verify the next chunk and return its size. Raises DamagedError or StoreError."""
+        """Verify the next chunk and return its size. Raises DamagedObjectError or StoreError."""
         data = self._read_chunk_with_retries(catalogue.store)
         if self._sum is not None:
             self._sum.update(data)
         self.next_chunk += 1
-        if self.is_done and self.file.pieces is None:
+        if self.is_done and self.file.open_file_pieces is None:
             self._verify_whole_file(catalogue)
         return len(data)
 
@@ -131,16 +133,16 @@ class FileCheck:
         key = self.file.object_key_of_chunk(self.next_chunk)
         for pause in (*PAUSES_SECONDS, None):
             try:
-                return self.file.chunk(store, self.next_chunk)
+                return self.file.read_chunk(store, self.next_chunk)
             except ArchiveKeyError:
                 raise
             except StoreError as error:
                 # `size` raises StoreError if the whole store is unavailable. Otherwise only this
                 # object is affected.
                 if store.size(key) is None:
-                    raise DamagedError(f"{key} is missing") from error
+                    raise DamagedObjectError(f"{key} is missing") from error
                 if pause is None:
-                    raise DamagedError(f"cannot be read: {error}") from error
+                    raise DamagedObjectError(f"cannot be read: {error}") from error
                 time.sleep(pause)
         raise AssertionError(
             "unreachable: the last attempt to read the chunk must have returned or raised"
@@ -148,22 +150,23 @@ class FileCheck:
 
     def _verify_whole_file(self, catalogue: Catalogue) -> None:
         if self._sum is not None and self._sum.hexdigest() != self.file.sha256:
-            raise DamagedError(
+            raise DamagedObjectError(
                 f"the SHA-256 of {self.file.key} differs from the checksum recorded in the "
                 "archive's catalogue"
             )
-        size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
+        size, expected = catalogue.store.size(self.file.key), sum(self.file.stored_chunk_sizes)
         if size != expected:
-            raise DamagedError(f"{self.file.key} has {size} bytes, not {expected}")
+            raise DamagedObjectError(f"{self.file.key} has {size} bytes, not {expected}")
         # Read the catalogue entry from the store again, because the cached copy may be old.
-        entry = catalogue.read_entry(self.file.entry_key)
+        entry = catalogue.read_entry(self.file.catalogue_entry_key)
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
-            raise DamagedError(
-                f"the catalogue entry {self.file.entry_key} no longer has the checksums of the "
+            raise DamagedObjectError(
+                f"the catalogue entry {self.file.catalogue_entry_key} "
+                "no longer has the checksums of the "
                 "archived binlog file"
             )
         if entry.notes and decode_search_notes(entry.notes) is None:
-            raise DamagedError(
+            raise DamagedObjectError(
                 "the search notes (tables and statements) in the file's catalogue entry are "
                 "damaged, which only slows searches: the file is intact"
             )
@@ -176,9 +179,11 @@ def was_deleted_or_replaced(catalogue: Catalogue, file: ArchivedFile) -> bool:
     change.
     """
     now = index_files_by_name(catalogue.files()).get(file.row.served_name)
-    if now is None or now.pieces is None or file.pieces is None:
+    if now is None or now.open_file_pieces is None or file.open_file_pieces is None:
         return now != file
-    return not {piece for piece, _ in file.pieces.parts} <= {piece for piece, _ in now.pieces.parts}
+    return not {piece for piece, _ in file.open_file_pieces.parts} <= {
+        piece for piece, _ in now.open_file_pieces.parts
+    }
 
 
 def index_files_by_name(files: Sequence[ArchivedFile]) -> Mapping[str, ArchivedFile]:

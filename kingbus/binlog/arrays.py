@@ -5,4 +5,4 @@ binlog event.
 import numpy as np
 import numpy.typing as npt
 
-Numbers = npt.NDArray[np.int64]
+Int64Array = npt.NDArray[np.int64]

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import FORMAT_DESCRIPTION_CREATED, FormatDescription
+from kingbus.binlog.events import CREATED_TIMESTAMP_OFFSET, FormatDescription
 from kingbus.binlog.header import FLAG_ARTIFICIAL, FLAG_IN_USE, HEADER_BYTES, BytesLike, EventHeader
 
 _U32: Final = Struct("<I")
@@ -76,7 +76,7 @@ def format_description_for_dump(
     )
     changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2] = flags.to_bytes(2, "little")
     if not from_start:
-        _U32.pack_into(changed, FORMAT_DESCRIPTION_CREATED, 0)
+        _U32.pack_into(changed, CREATED_TIMESTAMP_OFFSET, 0)
         _U32.pack_into(changed, _LOG_POS_OFFSET, log_pos or 0)
     if _has_crc(event):
         return append_crc(memoryview(changed)[:-CRC_BYTES])

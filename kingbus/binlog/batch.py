@@ -14,7 +14,7 @@ from kingbus.pb.command_pb2 import EventBatch, FileStart, GtidRun, LastTransacti
 
 
 @dataclass(slots=True, kw_only=True)
-class Run:
+class GtidRange:
     """A range of transactions with consecutive GTIDs. Anonymous transactions have an empty uuid."""
 
     uuid: bytes
@@ -24,7 +24,7 @@ class Run:
 
 
 @dataclass(slots=True, kw_only=True)
-class CompletedPart:
+class CompletedBatchPrefix:
     """The size of the leading part of a batch of events that contains no unfinished transaction.
     Only this part may be shown to replicas.
     """
@@ -61,8 +61,8 @@ class BatchBuilder:
     """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
-    visible: CompletedPart = field(default_factory=CompletedPart)
-    runs: list[Run] = field(default_factory=list)
+    visible: CompletedBatchPrefix = field(default_factory=CompletedBatchPrefix)
+    runs: list[GtidRange] = field(default_factory=list)
     _offsets: list[NDArray[np.uint32]] = field(default_factory=list)
     _transaction_packets: list[NDArray[np.uint32]] = field(default_factory=list)
 
@@ -78,7 +78,7 @@ class BatchBuilder:
         self.first_time = self.first_time or first
         self.last_time = last or self.last_time
 
-    def add_transactions(self, packets: NDArray[np.int64], runs: list[Run]) -> None:
+    def add_transactions(self, packets: NDArray[np.int64], runs: list[GtidRange]) -> None:
         """Record the transactions that start in this batch of binlog events. `packets` has the
         index of each transaction's first packet, and `runs` has their GTID ranges.
         """
@@ -105,7 +105,9 @@ class BatchBuilder:
         else:
             self.closes_transaction = True
 
-    def mark_visible(self, *, packets: int, byte_count: int, events: int, position: int) -> None:
+    def mark_transaction_boundary(
+        self, *, packets: int, byte_count: int, events: int, position: int
+    ) -> None:
         """Record that the batch's first `packets` packets end at a transaction boundary, at binlog
         `position`. Replicas may be sent the events up to there.
         """
@@ -114,14 +116,14 @@ class BatchBuilder:
         self.visible.events = events
         self.visible.position = position
 
-    def unfinished_gtid_range(self) -> Run:
+    def unfinished_gtid_range(self) -> GtidRange:
         """Return the GTID of the last transaction in this batch of binlog events, as a range of
         one. Call this only if that transaction continues in the next batch.
         """
         last = self.runs[-1]
-        return Run(uuid=last.uuid, tag=last.tag, first=last.last, last=last.last)
+        return GtidRange(uuid=last.uuid, tag=last.tag, first=last.last, last=last.last)
 
-    def completed_gtid_ranges(self) -> list[Run]:
+    def completed_gtid_ranges(self) -> list[GtidRange]:
         """Return the GTID ranges of the transactions that both start and end in this batch of
         binlog events, leaving out a last transaction that is unfinished.
         """
@@ -130,10 +132,10 @@ class BatchBuilder:
         last = self.runs[-1]
         if last.first == last.last:
             return self.runs[:-1]
-        cut = Run(uuid=last.uuid, tag=last.tag, first=last.first, last=last.last - 1)
+        cut = GtidRange(uuid=last.uuid, tag=last.tag, first=last.first, last=last.last - 1)
         return [*self.runs[:-1], cut]
 
-    def describe(self, *, visible_only: bool) -> EventBatch:
+    def build_batch_metadata(self, *, visible_only: bool) -> EventBatch:
         """Build the metadata for this batch of events, or with `visible_only` for its part up to
         the last complete transaction. The caller fills in the file name, the session and the end
         position.

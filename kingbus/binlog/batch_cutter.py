@@ -21,7 +21,7 @@ class IngestedBatch:
     events: int
 
 
-class BatchCutter:
+class EventBatchAssembler:
     """Groups the parsed MySQL packets from the source into batches, each of which becomes one Raft
     log entry.
 
@@ -38,7 +38,7 @@ class BatchCutter:
         self.bytes = 0
         self.last_event_time = 0
 
-    def begin(self) -> None:
+    def begin_batch_if_empty(self) -> None:
         """Start a new batch of events (the next Raft log entry) at the current binlog position,
         unless the current batch already has packets.
         """
@@ -53,12 +53,12 @@ class BatchCutter:
             begins_in_event=state.large is not None,
         )
 
-    def mark_visible(self) -> None:
+    def mark_transaction_boundary(self) -> None:
         """Record that no transaction is open at the current stream position, so that replicas may
         read up to there.
         """
         builder = self.builder
-        builder.mark_visible(
+        builder.mark_transaction_boundary(
             packets=builder.packets,
             byte_count=builder.bytes,
             events=builder.events,
@@ -66,7 +66,7 @@ class BatchCutter:
         )
         builder.visible.last_time = builder.last_time
 
-    def drop(self, stop: int) -> None:
+    def discard_packet(self, stop: int) -> None:
         """Discard the packet that ends at buffer offset `stop`, such as a heartbeat. The packets
         before it are first emitted as a batch, because the packets of one Raft log entry must be
         contiguous.
@@ -87,7 +87,7 @@ class BatchCutter:
         if visible.packets == builder.packets:
             self.emit_all_packets()
             return
-        meta = builder.describe(visible_only=True)
+        meta = builder.build_batch_metadata(visible_only=True)
         meta.end_position = visible.position
         state.sequence = (state.sequence - builder.packets + visible.packets) & 0xFF
         state.cursor = visible.position
@@ -101,7 +101,7 @@ class BatchCutter:
         builder = self.builder
         if state.expects_previous_gtids:
             raise MalformedStreamError(f"{state.file} has an invalid PREVIOUS_GTIDS event")
-        meta = builder.describe(visible_only=False)
+        meta = builder.build_batch_metadata(visible_only=False)
         meta.end_position = state.cursor
         meta.ends_in_transaction = state.transactions.open is not None
         meta.ends_in_event = state.large is not None
@@ -110,16 +110,18 @@ class BatchCutter:
     def _emit_batch(self, meta: EventBatch, *, byte_count: int, events: int) -> None:
         state = self._state
         builder, buffer = self.builder, state.buffer
-        if state.transactions.count(builder, goes_on=meta.ends_in_transaction, place=state.place()):
+        if state.transactions.count(
+            builder, goes_on=meta.ends_in_transaction, place=state.describe_position()
+        ):
             meta.falls = True
-        self.number(meta, byte_count, events)
-        self._store_first_sequence(meta)
+        self.stamp_batch_metadata(meta, byte_count, events)
+        self._store_first_packet_number(meta)
         packets = bytes(buffer.view[buffer.base : buffer.base + byte_count])
         self.builder = BatchBuilder(0)
         buffer.base += byte_count
         self.ready.append(IngestedBatch(meta=meta, packets=packets, events=events))
 
-    def number(self, meta: EventBatch, byte_count: int, events: int) -> None:
+    def stamp_batch_metadata(self, meta: EventBatch, byte_count: int, events: int) -> None:
         """Complete the metadata of a batch of binlog events, and add the batch to the event and
         byte counters.
 
@@ -138,7 +140,7 @@ class BatchCutter:
         self.bytes += byte_count
         self.last_event_time = meta.last_time or self.last_event_time
 
-    def skip(self) -> SourceSkip:
+    def build_skipped_range_entry(self) -> SourceSkip:
         """Build the Raft log entry that records a range of the binlog file that the source did not
         send, because the relay already has those transactions. All received packets must have been
         emitted first.
@@ -158,7 +160,7 @@ class BatchCutter:
         state.batched_end = state.cursor
         return skip
 
-    def _store_first_sequence(self, meta: EventBatch) -> None:
+    def _store_first_packet_number(self, meta: EventBatch) -> None:
         """Store the MySQL sequence number of the batch's first packet in `meta`, if the batch's
         packets are numbered consecutively.
 

@@ -7,8 +7,8 @@ or XA PREPARE. Any other statement, with the INTVAR, RAND and USER_VAR events be
 complete transaction. MariaDB's GTID event also replaces BEGIN, unless it announces a single
 statement.
 
-`split_by_length` and `split_by_rules` handle many events at once with numpy.
-`TransactionBoundaryParser` handles single events, for streams without GTID events.
+`split_transactions_by_length` and `split_transactions_by_rules` handle many events at once with
+numpy. `TransactionBoundaryParser` handles single events, for streams without GTID events.
 """
 
 from dataclasses import dataclass
@@ -151,13 +151,13 @@ class TransactionBoundaries:
 
     `starts[i]` is the first event of the i-th transaction that starts in the sequence, and
     `stops[i]` is the event after its last event. The last transaction has no stop if it continues
-    after the sequence. `carried_stop` is the stop of the transaction that was already open before
-    the sequence; it is -1 if none was open or that transaction still continues.
+    after the sequence. `earlier_transaction_stop` is the stop of the transaction that was already
+    open before the sequence; it is -1 if none was open or that transaction still continues.
     """
 
     starts: IndexArray
     stops: IndexArray
-    carried_stop: int
+    earlier_transaction_stop: int
     open: OpenTransaction | None
 
     @property
@@ -183,7 +183,7 @@ class OutsideTransactionError(InconsistentTransactionError):
         self.behind_transaction = behind_transaction
 
 
-def split_by_length(
+def split_transactions_by_length(
     codes: EventCodeArray,
     ends: IndexArray,
     lengths: IndexArray,
@@ -221,7 +221,7 @@ def split_by_length(
     return _validated_split(codes, starts, stops, carried=carried, open_after=open_after)
 
 
-def split_by_rules(
+def split_transactions_by_rules(
     codes: EventCodeArray, *, carried: OpenTransaction | None
 ) -> TransactionBoundaries:
     """Split a run of events into transactions by MySQL's rules, if GTID events have no lengths.
@@ -292,7 +292,7 @@ def _validated_split(
     if carried is not None and len(stops):
         carried_stop, stops = int(stops[0]), stops[1:]
     return TransactionBoundaries(
-        starts=starts, stops=stops, carried_stop=carried_stop, open=open_after
+        starts=starts, stops=stops, earlier_transaction_stop=carried_stop, open=open_after
     )
 
 
@@ -348,7 +348,8 @@ def split_event_by_event(
     codes: EventCodeArray, *, carried: OpenTransaction | None
 ) -> TransactionBoundaries:
     """Find the transaction boundaries in a sequence of binlog events by examining each event in
-    turn. Unlike the faster `split_by_rules`, this also works for transactions without a GTID event.
+    turn. Unlike the faster `split_transactions_by_rules`, this also works for transactions without
+    a GTID event.
 
     Raises InconsistentTransactionError.
     """
@@ -368,6 +369,6 @@ def split_event_by_event(
     return TransactionBoundaries(
         starts=np.array(starts, dtype=np.int64),
         stops=np.array(stops, dtype=np.int64),
-        carried_stop=carried_stop,
+        earlier_transaction_stop=carried_stop,
         open=None if phase is None else OpenTransaction(phase=phase),
     )

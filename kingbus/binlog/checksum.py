@@ -42,7 +42,7 @@ def append_crc(event_without: BytesLike) -> bytes:
 # restarted at that event. One corrupt event is found as reliably as by its own CRC; two corrupt
 # events hide each other with a probability of 2^-32.
 
-_PACKET_HEADER: Final = 5
+_BYTES_BEFORE_EVENT: Final = 5
 """The bytes before each event: the packet's length, its sequence number, and the OK byte, which is
 always 0 here.
 """
@@ -55,7 +55,7 @@ _CRC_REGISTER_AFTER_EVENT: Final = CRC32_RESIDUE ^ _ALL_32_BITS
 _FIVE_BYTE_CRC_TABLE: Final[NDArray[np.uint32]] = np.array(
     [
         [
-            crc32((value << 8 * place).to_bytes(_PACKET_HEADER, "little"), _ALL_32_BITS)
+            crc32((value << 8 * place).to_bytes(_BYTES_BEFORE_EVENT, "little"), _ALL_32_BITS)
             for value in range(256)
         ]
         for place in range(4)
@@ -90,9 +90,9 @@ def all_have_valid_crc(
     """
     if len(packets) <= _SINGLE_CRC_CHECKS_MAX:
         ends = [*packets[1:].tolist(), stop]
-        begins = (packets + _PACKET_HEADER).tolist()
+        begins = (packets + _BYTES_BEFORE_EVENT).tolist()
         return all(has_valid_crc(data[begin:end]) for begin, end in zip(begins, ends, strict=True))
-    headers, events = words[packets], packets + _PACKET_HEADER
+    headers, events = words[packets], packets + _BYTES_BEFORE_EVENT
     register = _crc_register_after_header(headers, _CRC_REGISTER_AFTER_EVENT)
     register[:1] = _crc_register_after_header(headers[:1], _ALL_32_BITS)
     kept = words[events]

@@ -69,7 +69,7 @@ class BrokenFileError(FatalSourceErrorPacket):
     hint = "The source's binary log is damaged. Pull from a server that has a complete one."
 
 
-class NextFileError(SourceError):
+class UnusableFileTailError(SourceError):
     """The rest of the source's current binlog file is unusable, so the relay must reconnect and
     request events by GTID set instead of by position.
     """
@@ -97,7 +97,7 @@ class DumpStartsMidFileError(SourceError):
         self.file_name = file_name
 
 
-class FileHeadReceivedError(SourceError):
+class FirstEventsReceivedError(SourceError):
     """Ends a replication stream that was opened only to fetch a binlog file's first events (up to
     PREVIOUS_GTIDS or GTID_LIST), once those events have arrived. This is not a failure.
     """
@@ -161,7 +161,7 @@ class SequenceOutOfOrderError(InconsistentTransactionError):
     hint = "Upgrade the members that still run an earlier version; then the relay goes on."
 
 
-class HalfTransactionError(InconsistentTransactionError):
+class TruncatedTransactionError(InconsistentTransactionError):
     """A file ends inside a transaction, which its server was writing when it crashed."""
 
 

@@ -8,7 +8,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.batch import Run
+from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.boundary import (
     QUERY_PREFIX_BYTES,
     EventClass,
@@ -24,9 +24,9 @@ from kingbus.binlog.events import (
     GTID_TIMESTAMP_BYTES,
     GTID_TIMESTAMP_OFFSET,
     GTID_UUID_OFFSET,
-    QUERY_POST_HEADER,
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
+    QUERY_STATUS_VARS_OFFSET,
     Gtid,
 )
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, is_valid_gtid_tag
@@ -55,8 +55,8 @@ _LENENC_SIZE_BY_FIRST_BYTE[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1
 _BEGIN_FIRST_WORD: Final = int.from_bytes(b"BEGI", "little")
 _COMMIT_FIRST_WORD: Final = int.from_bytes(b"COMM", "little")
 _COMMIT_LAST_BYTES: Final = int.from_bytes(b"IT", "little")
-_MAY_START_BOUNDARY: Final = np.zeros(256, dtype=np.bool_)
-_MAY_START_BOUNDARY[list(b"BCRXbcrx")] = True
+_IS_BOUNDARY_FIRST_LETTER: Final = np.zeros(256, dtype=np.bool_)
+_IS_BOUNDARY_FIRST_LETTER[list(b"BCRXbcrx")] = True
 
 
 class EventReader:
@@ -74,7 +74,7 @@ class EventReader:
 
     def gtids(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray, *, allow_anonymous: bool
-    ) -> tuple[IndexArray, list[Run]]:
+    ) -> tuple[IndexArray, list[GtidRange]]:
         """Read the transaction lengths (0 if unknown) and the GTIDs from GTID events.
 
         Raises MalformedEventError and AnonymousTransactionError.
@@ -88,7 +88,7 @@ class EventReader:
             if allow_anonymous and (types == EventType.ANONYMOUS_GTID).all():
                 if (stops - places < GTID_BYTES_MIN).any():
                     raise MalformedEventError("a GTID event is too short")
-                anonymous = Run(uuid=b"", tag="", first=1, last=len(places))
+                anonymous = GtidRange(uuid=b"", tag="", first=1, last=len(places))
                 return self._read_transaction_lengths(places, stops), [anonymous]
             found = self._gtids_with_tags(places, stops, types)
             if found is not None:
@@ -107,7 +107,7 @@ class EventReader:
         changes |= numbers[1:] != numbers[:-1] + 1
         firsts, lasts = _consecutive_range_bounds(changes)
         runs = [
-            Run(
+            GtidRange(
                 uuid=bytes(self._buffer.view[place : place + 16]),
                 tag="",
                 first=int(numbers[first]),
@@ -121,7 +121,7 @@ class EventReader:
 
     def _gtids_with_tags(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray
-    ) -> tuple[IndexArray, list[Run]] | None:
+    ) -> tuple[IndexArray, list[GtidRange]] | None:
         """Read a mix of plain and tagged GTID events. Return None if they must be read one by
         one.
         """
@@ -130,7 +130,7 @@ class EventReader:
         if len(tagged) + len(plain) < len(places):
             return None
         found = decode_tagged_gtids(self._buffer, places[tagged], stops[tagged])
-        if found is None or (found.lengths > TRANSACTION_LENGTH_MAX).any():
+        if found is None or (found.transaction_lengths > TRANSACTION_LENGTH_MAX).any():
             return None
         if (stops[plain] - places[plain] < GTID_BYTES_MIN).any():
             return None
@@ -147,13 +147,13 @@ class EventReader:
             return None
         lengths = np.zeros(len(places), dtype=np.int64)
         lengths[plain] = self._read_transaction_lengths(places[plain], stops[plain])
-        lengths[tagged] = found.lengths.astype(np.int64)
+        lengths[tagged] = found.transaction_lengths.astype(np.int64)
         changes = (rows[1:, :-1] != rows[:-1, :-1]).any(axis=1)
         changes |= rows[1:, -1] != rows[:-1, -1] + np.uint64(1)
         firsts, lasts = _consecutive_range_bounds(changes)
         names = [rows[first, :-1].tobytes() for first in firsts]
         runs = [
-            Run(
+            GtidRange(
                 uuid=name[:16],
                 tag=name[16 : 16 + name[-8]].decode("ascii", "replace"),
                 first=int(rows[first, -1]),
@@ -165,7 +165,7 @@ class EventReader:
             return None
         return lengths, runs
 
-    def _read_mariadb_gtids(self, places: IndexArray, stops: IndexArray) -> list[Run]:
+    def _read_mariadb_gtids(self, places: IndexArray, stops: IndexArray) -> list[GtidRange]:
         if (stops - places < MARIADB_GTID_BYTES_MIN).any():
             raise MalformedEventError("a GTID event is too short")
         u32, u64 = self._buffer.unaligned_int_view("<u4"), self._buffer.unaligned_int_view("<u8")
@@ -179,7 +179,7 @@ class EventReader:
         changes |= numbers[1:] != numbers[:-1] + 1
         firsts, lasts = _consecutive_range_bounds(changes)
         return [
-            Run(
+            GtidRange(
                 uuid=make_domain_server_key(int(domains[first]), int(servers[first])),
                 tag="",
                 first=int(numbers[first]),
@@ -202,12 +202,12 @@ class EventReader:
 
     def _gtids_one_by_one(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray, *, allow_anonymous: bool
-    ) -> tuple[IndexArray, list[Run]]:
+    ) -> tuple[IndexArray, list[GtidRange]]:
         """Read GTID events in a Python loop, as the fallback for tagged or anonymous
         transactions.
         """
         lengths: list[int] = []
-        runs: list[Run] = []
+        runs: list[GtidRange] = []
         view = self._buffer.view
         if (types == EventType.GTID_MARIADB).any():
             raise MalformedEventError("GTID events of MySQL and of MariaDB are mixed in one file")
@@ -229,7 +229,7 @@ class EventReader:
             if last is not None and last.last + 1 == number:
                 last.last = number
             else:
-                runs.append(Run(uuid=gtid.uuid, tag=gtid.tag, first=number, last=number))
+                runs.append(GtidRange(uuid=gtid.uuid, tag=gtid.tag, first=number, last=number))
             lengths.append(gtid.transaction_length)
         return np.array(lengths, dtype=np.int64), runs
 
@@ -261,10 +261,10 @@ class EventReader:
             return classes
         buffer = self._buffer
         bytes8, u16 = buffer.bytes8, buffer.unaligned_int_view("<u2")
-        if (stops - places < QUERY_POST_HEADER + 1 + self.crc_bytes).any():
+        if (stops - places < QUERY_STATUS_VARS_OFFSET + 1 + self.crc_bytes).any():
             raise MalformedEventError("a QUERY event is too short")
         stops = stops - self.crc_bytes
-        texts = places + (QUERY_POST_HEADER + 1)
+        texts = places + (QUERY_STATUS_VARS_OFFSET + 1)
         texts += u16[places + QUERY_STATUS_LENGTH_OFFSET]
         texts += bytes8[places + QUERY_SCHEMA_LENGTH_OFFSET]
         lengths = stops - texts
@@ -280,7 +280,7 @@ class EventReader:
         # Other statements that begin or end a transaction, such as ROLLBACK or XA START, start with
         # B, C, R or X in either case. Only statements with those first letters need the slower
         # check.
-        rest = _MAY_START_BOUNDARY[bytes8[texts]] & ~is_begin & ~is_commit
+        rest = _IS_BOUNDARY_FIRST_LETTER[bytes8[texts]] & ~is_begin & ~is_commit
         for query in np.flatnonzero(rest).tolist():
             start, stop = int(texts[query]), int(stops[query])
             classes[query] = classify_query(

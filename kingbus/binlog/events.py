@@ -25,7 +25,7 @@ _VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 # The body of a FORMAT_DESCRIPTION event has the binlog version (u16), the server version (50
 # bytes), the creation time (u32), the header length (u8), and a table of event types.
 _SERVER_VERSION_SLICE: Final = slice(HEADER_BYTES + 2, HEADER_BYTES + 52)
-FORMAT_DESCRIPTION_CREATED: Final = HEADER_BYTES + 52
+CREATED_TIMESTAMP_OFFSET: Final = HEADER_BYTES + 52
 _EVENT_TYPE_TABLE_OFFSET: Final = HEADER_BYTES + 57
 _FIRST_VERSION_WITH_CHECKSUMS: Final = (5, 6, 1)
 
@@ -45,9 +45,9 @@ TABLE_ID_BYTES: Final = 6
 # the schema (u8), the error code (u16), and the length of the status variables (u16).
 QUERY_SCHEMA_LENGTH_OFFSET: Final = HEADER_BYTES + 8
 QUERY_STATUS_LENGTH_OFFSET: Final = HEADER_BYTES + 11
-QUERY_POST_HEADER: Final = HEADER_BYTES + 13
+QUERY_STATUS_VARS_OFFSET: Final = HEADER_BYTES + 13
 LOAD_QUERY_EXTRA_BYTES: Final = 13
-"""The extra bytes of an EXECUTE_LOAD_QUERY event at `QUERY_POST_HEADER`.
+"""The extra bytes of an EXECUTE_LOAD_QUERY event at `QUERY_STATUS_VARS_OFFSET`.
 
 They include the file's id, and where its name is in the statement.
 """
@@ -95,7 +95,7 @@ class FormatDescription:
                 ) from None
         return cls(
             server_version=text,
-            created=_U32.unpack_from(event, FORMAT_DESCRIPTION_CREATED)[0],
+            created=_U32.unpack_from(event, CREATED_TIMESTAMP_OFFSET)[0],
             event_types=table_end - _EVENT_TYPE_TABLE_OFFSET,
             checksum=algorithm,
         )
@@ -141,9 +141,9 @@ class Gtid:
     number: int
     transaction_length: int
     """The size of the whole transaction in bytes, including this event; 0 before MySQL 8.0.2."""
-    committed: int = 0
+    original_commit_microseconds: int = 0
     """The original commit time in microseconds since 1970; 0 if unknown."""
-    committed_here: int = 0
+    immediate_commit_microseconds: int = 0
     """MySQL's `immediate_commit_timestamp`: the commit time, in microseconds since 1970, at the
     server that wrote this binlog. It is read only from tagged GTID events, and is 0 otherwise.
     """
@@ -166,7 +166,7 @@ class Gtid:
             tag="",
             number=_U64.unpack_from(event, GTID_NUMBER_OFFSET)[0],
             transaction_length=length,
-            committed=_read_commit_time(event, end),
+            original_commit_microseconds=_read_commit_time(event, end),
         )
 
 
@@ -209,7 +209,7 @@ class _VariableLengthReader:
         self.at = at
         self.end = end
 
-    def unsigned(self) -> int:
+    def read_unsigned(self) -> int:
         at = self.at
         if at >= self.end:
             raise MalformedEventError("a tagged GTID event is truncated")
@@ -223,12 +223,12 @@ class _VariableLengthReader:
             return int.from_bytes(self.data[at + 1 : at + 9], "little")
         return int.from_bytes(self.data[at : at + 1 + more], "little") >> (more + 1)
 
-    def signed(self) -> int:
-        value = self.unsigned()
+    def read_signed(self) -> int:
+        value = self.read_unsigned()
         return (value >> 1) ^ -(value & 1)
 
-    def text(self) -> str:
-        length = self.unsigned()
+    def read_string(self) -> str:
+        length = self.read_unsigned()
         if self.at + length > self.end:
             raise MalformedEventError("a tagged GTID event is truncated")
         self.at += length
@@ -241,31 +241,31 @@ def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
     Fields are in the order of their ids. Those after the last known one are ignored.
     """
     reader = _VariableLengthReader(event, HEADER_BYTES, end)
-    version = reader.unsigned()
+    version = reader.read_unsigned()
     if version != 1:
         raise MalformedEventError(f"a tagged GTID event has the unknown format {version}")
-    reader.unsigned()  # Skip the size of the event body.
-    reader.unsigned()  # Skip the id of the last field that readers must understand.
+    reader.read_unsigned()  # Skip the size of the event body.
+    reader.read_unsigned()  # Skip the id of the last field that readers must understand.
     uuid, tag, number, length, committed, here = b"", "", 0, 0, 0, 0
     while reader.at < end:
-        field = reader.unsigned()
+        field = reader.read_unsigned()
         if field == 0:  # Field 0 holds the GTID flags, which are skipped.
-            reader.unsigned()
+            reader.read_unsigned()
         elif field == 1:
-            uuid = bytes(reader.unsigned() & 0xFF for _ in range(16))
+            uuid = bytes(reader.read_unsigned() & 0xFF for _ in range(16))
         elif field == 2:
-            number = reader.signed()
+            number = reader.read_signed()
         elif field == 3:
-            tag = reader.text()
+            tag = reader.read_string()
         elif field in {4, 5}:  # Fields 4 and 5 hold the logical clocks, which are skipped.
-            reader.signed()
+            reader.read_signed()
         # Field 6 is the immediate commit timestamp, and field 7 the original timestamp if it
         # differs.
         elif field in {6, 7}:
-            committed = reader.unsigned()
+            committed = reader.read_unsigned()
             here = committed if field == 6 else here
         elif field == 8:
-            length = reader.unsigned()
+            length = reader.read_unsigned()
         else:
             break
     if len(uuid) != 16 or number <= 0:
@@ -277,8 +277,8 @@ def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
         tag=tag,
         number=number,
         transaction_length=length,
-        committed=committed,
-        committed_here=here,
+        original_commit_microseconds=committed,
+        immediate_commit_microseconds=here,
     )
 
 
@@ -307,10 +307,10 @@ def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> 
     then be truncated.
     """
     end = len(event) - crc_bytes if size is None else min(len(event), size - crc_bytes)
-    if end < QUERY_POST_HEADER:
+    if end < QUERY_STATUS_VARS_OFFSET:
         raise MalformedEventError(f"a QUERY event of {len(event)} bytes is too short")
     start = (
-        QUERY_POST_HEADER
+        QUERY_STATUS_VARS_OFFSET
         + int.from_bytes(
             event[QUERY_STATUS_LENGTH_OFFSET : QUERY_STATUS_LENGTH_OFFSET + 2], "little"
         )
@@ -360,7 +360,7 @@ class QueryHead:
         statement = len(query_text(event, crc_bytes=crc_bytes))
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH_OFFSET]
-        variables = bytes(event[QUERY_POST_HEADER:begin])
+        variables = bytes(event[QUERY_STATUS_VARS_OFFSET:begin])
         places = status_variable_offsets(variables)
         xid, charsets = places.get(_STATUS_VAR_DDL_XID), places.get(_STATUS_VAR_CHARSETS)
         return cls(
@@ -416,7 +416,7 @@ class Heartbeat:
 
     file_name: str
     position: int
-    is_whole: bool
+    has_64_bit_position: bool
     """Whether the heartbeat carries the full 64-bit binlog position, as HEARTBEAT_V2 does. The
     older heartbeat event normally has only the lower 32 bits.
     """
@@ -435,7 +435,9 @@ class Heartbeat:
                 # NUL.
                 position, is_whole = int.from_bytes(name[:8], "little"), True
                 name = name[8:]
-            return cls(file_name=_decode_file_name(name), position=position, is_whole=is_whole)
+            return cls(
+                file_name=_decode_file_name(name), position=position, has_64_bit_position=is_whole
+            )
         return _decode_heartbeat_v2(event, end)
 
 
@@ -454,4 +456,4 @@ def _decode_heartbeat_v2(event: BytesLike, end: int) -> Heartbeat:
             position = int.from_bytes(field[1 : 1 + width], "little") if width else field[0]
     if position < 0 or not name:
         raise MalformedEventError("a heartbeat without file name and position")
-    return Heartbeat(file_name=name, position=position, is_whole=True)
+    return Heartbeat(file_name=name, position=position, has_64_bit_position=True)

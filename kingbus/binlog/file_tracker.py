@@ -5,14 +5,14 @@ Checks that each file is the expected one, and that no transaction is missing be
 
 import numpy as np
 
-from kingbus.binlog.batch_cutter import BatchCutter
+from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.errors import (
     DifferentFileError,
     DumpStartsMidFileError,
     GapError,
-    HalfTransactionError,
     MalformedStreamError,
     SourceLostTailError,
+    TruncatedTransactionError,
 )
 from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
 from kingbus.binlog.events import (
@@ -29,10 +29,10 @@ from kingbus.binlog.stream_state import StreamState
 from kingbus.pb.command_pb2 import FileStart
 
 
-class FileTracker:
+class SourceFileTracker:
     """Handles ROTATE, the first events of a file, and heartbeats."""
 
-    def __init__(self, state: StreamState, batches: BatchCutter) -> None:
+    def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
         self._state = state
         self._batches = batches
         self._rotated_to = 0
@@ -62,7 +62,7 @@ class FileTracker:
             self._created_expected = resume.file_created
         else:
             state.held_end = FIRST_EVENT_POSITION
-            self._created_expected = resume.held_files.get(rotate.file_name)
+            self._created_expected = resume.creation_time_by_stored_file.get(rotate.file_name)
             if rotate.position != FIRST_EVENT_POSITION and is_first:
                 raise DumpStartsMidFileError(rotate.file_name, rotate.position)
             if rotate.position != FIRST_EVENT_POSITION:
@@ -81,24 +81,24 @@ class FileTracker:
         if rotate.file_name == state.file:
             raise MalformedStreamError(
                 f"the source sent a ROTATE within the current file {rotate.file_name}, to "
-                f"position {rotate.position}, {state.place()}"
+                f"position {rotate.position}, {state.describe_position()}"
             )
         if state.expects_description:
             raise MalformedStreamError(f"{state.file} has no FORMAT_DESCRIPTION event")
         if state.cursor < state.held_end:
-            raise state.held.differs(
+            raise state.held.build_file_mismatch_error(
                 f"{state.file} ends at position {state.cursor} at the source, "
                 f"but the relay has it up to {state.held_end}"
             )
         if state.transactions.open is not None:
-            raise HalfTransactionError(
+            raise TruncatedTransactionError(
                 f"{state.file} ends at position {state.cursor} inside a transaction"
             )
         if self._batches.builder.packets:
             state.expects_previous_gtids = False
             self._batches.emit_all_packets()
 
-    def format_description(
+    def handle_format_description(
         self, at: int, stop: int, header: EventHeader, event: memoryview
     ) -> None:
         """Handle the FORMAT_DESCRIPTION event at the start of a source's binlog file.
@@ -110,7 +110,7 @@ class FileTracker:
         state = self._state
         if not state.expects_description:
             raise MalformedStreamError(
-                f"the source sent a second FORMAT_DESCRIPTION, {state.place()}"
+                f"the source sent a second FORMAT_DESCRIPTION, {state.describe_position()}"
             )
         described = FormatDescription.decode(event)
         state.reader.crc_bytes = described.crc_bytes
@@ -130,7 +130,7 @@ class FileTracker:
             state.held.check_skip_target(self._rotated_to)
             # Discard the event, because it is only a copy that the source sends before the
             # requested position.
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
             return
         if header.log_pos != FIRST_EVENT_POSITION + header.size:
             raise MalformedStreamError(
@@ -138,7 +138,7 @@ class FileTracker:
             )
         if state.is_held_file:
             state.cursor += header.size
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
             return
         if self._created_expected is not None:
             raise MalformedStreamError(
@@ -146,7 +146,7 @@ class FileTracker:
                 "already stored that file"
             )
         assert not self._batches.builder.packets
-        self._batches.begin()
+        self._batches.begin_batch_if_empty()
         self._batches.builder.file_start = FileStart(
             created=header.timestamp,
             server_version=described.server_version,
@@ -158,7 +158,7 @@ class FileTracker:
         self._batches.builder.add_packets(np.array([at - state.buffer.base]), stop - at)
         self._batches.builder.add_event_times(header.timestamp, header.timestamp)
         self._batches.builder.events += 1
-        self._batches.mark_visible()
+        self._batches.mark_transaction_boundary()
 
     def previous_gtids(self, event: memoryview) -> None:
         """Handle a file's PREVIOUS_GTIDS event.
@@ -173,7 +173,7 @@ class FileTracker:
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
-                f"the source sent an unexpected PREVIOUS_GTIDS event, {state.place()}"
+                f"the source sent an unexpected PREVIOUS_GTIDS event, {state.describe_position()}"
             )
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
         # Check for missing transactions before clearing `expects_previous_gtids`. While that flag
@@ -198,10 +198,10 @@ class FileTracker:
             return
         if not state.expects_previous_gtids:
             raise MalformedStreamError(
-                f"the source sent an unexpected GTID_LIST event, {state.place()}"
+                f"the source sent an unexpected GTID_LIST event, {state.describe_position()}"
             )
         last = position_in_gtid_list(event, crc_bytes=state.reader.crc_bytes)
-        if state.domains.lacks(previous, last):
+        if state.domains.has_gap_before_file(previous, last):
             raise GapError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
         assert start is not None
@@ -214,10 +214,10 @@ class FileTracker:
         if heartbeat.file_name != state.file or state.expects_description:
             raise MalformedStreamError(
                 f"the source unexpectedly sent a heartbeat for {heartbeat.file_name}, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         position = heartbeat.position
-        if not heartbeat.is_whole:
+        if not heartbeat.has_64_bit_position:
             position = state.cursor + ((position - state.cursor) & POSITION_MASK_32)
         self.quiet_heartbeats += position == state.cursor
         if not state.resume.gtid_mode:
@@ -243,11 +243,11 @@ class FileTracker:
             return
         if position < state.cursor or state.transactions.open is not None:
             raise MalformedStreamError(
-                f"the source unexpectedly sent a {what} at {position}, {state.place()}"
+                f"the source unexpectedly sent a {what} at {position}, {state.describe_position()}"
             )
         if state.resume.by_position and state.is_held_file:
             raise MalformedStreamError(
-                f"the source skips to {position} in a dump by position, {state.place()}"
+                f"the source skips to {position} in a dump by position, {state.describe_position()}"
             )
         if state.is_held_file and state.cursor <= state.held_end:
             state.held.check_skip_target(position)

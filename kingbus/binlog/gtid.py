@@ -21,8 +21,8 @@ import numpy as np
 import numpy.typing as npt
 
 from kingbus.binlog.mariadb_gtid import (
-    MariadbSkipWindow,
-    Position,
+    MariadbGtidPosition,
+    MariadbSkippedGtids,
     is_mariadb_key,
     make_domain_server_key,
     parse_gtid,
@@ -156,7 +156,7 @@ class _Intervals:
         at = bisect_right(self.starts, start) - 1
         return at >= 0 and self.ends[at] >= end
 
-    def meets(self, start: int, end: int) -> bool:
+    def overlaps_interval(self, start: int, end: int) -> bool:
         """Return whether the set contains any number of [start, end)."""
         at = bisect_right(self.ends, start)
         return at < len(self.starts) and self.starts[at] < end
@@ -175,10 +175,10 @@ class _Intervals:
     def union(self, other: "_Intervals") -> "_Intervals":
         if not self.starts or not other.starts:
             return (self if self.starts else other).copy()
-        return self.joined((self, other))
+        return self.union_of_all((self, other))
 
     @classmethod
-    def joined(cls, parts: "Sequence[_Intervals]") -> "_Intervals":
+    def union_of_all(cls, parts: "Sequence[_Intervals]") -> "_Intervals":
         """Return the union of several sets, none of which may be empty."""
         starts = np.concatenate([part._as_numpy_views()[0] for part in parts])
         ends = np.concatenate([part._as_numpy_views()[1] for part in parts])
@@ -227,9 +227,9 @@ class _Intervals:
         few, many = (self, other) if len(self.starts) < len(other.starts) else (other, self)
         count = len(few.starts)
         if count == 1:
-            return many.meets(few.starts[0], few.ends[0])
+            return many.overlaps_interval(few.starts[0], few.ends[0])
         if count < _BULK or count * 16 < len(many.starts):
-            return any(map(many.meets, few.starts, few.ends))
+            return any(map(many.overlaps_interval, few.starts, few.ends))
         starts, ends = many._as_numpy_views()
         first, last = few._as_numpy_views()
         at = np.searchsorted(ends, first, side="right")
@@ -468,7 +468,7 @@ class GtidSet:
         result = cls()
         # Servers do not repeat a uuid. If a client does, all its intervals are merged at once.
         result._groups = {
-            key: parts[0] if len(parts) == 1 else _Intervals.joined(parts)
+            key: parts[0] if len(parts) == 1 else _Intervals.union_of_all(parts)
             for key, parts in found.items()
         }
         return result
@@ -554,7 +554,7 @@ class GtidSet:
                 result._groups[key] = both
         return result
 
-    def only(self, uuids: Collection[bytes]) -> "GtidSet":
+    def filter_by_uuids(self, uuids: Collection[bytes]) -> "GtidSet":
         """Return a new set with only the GTIDs of these server uuids, with any tags."""
         result = GtidSet()
         result._groups = {
@@ -571,9 +571,9 @@ class GtidSet:
         return True
 
     def contains_gtid(self, uuid: bytes, tag: str, number: int) -> bool:
-        return self.contains_run(uuid, tag, number, number)
+        return self.contains_range(uuid, tag, number, number)
 
-    def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
+    def contains_range(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
         """Return whether the set contains all numbers from `first` to `last`, inclusive."""
         intervals = self._groups.get((uuid, tag))
         return intervals is not None and intervals.has(first, last + 1)
@@ -592,10 +592,10 @@ class GtidSet:
 
     meets = overlaps
 
-    def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
+    def overlaps_range(self, uuid: bytes, tag: str, first: int, last: int) -> bool:
         """Return whether the set contains any number from `first` to `last`, inclusive."""
         intervals = self._groups.get((uuid, tag))
-        return intervals is not None and intervals.meets(first, last + 1)
+        return intervals is not None and intervals.overlaps_interval(first, last + 1)
 
     def count(self) -> int:
         """Return the number of transactions in the set."""
@@ -624,12 +624,12 @@ class GtidSet:
     __hash__ = None  # type: ignore[assignment]  # mutable
 
 
-ReplicaGtids: TypeAlias = GtidSet | Position
+ReplicaGtids: TypeAlias = GtidSet | MariadbGtidPosition
 """The transactions that a replica has. A MariaDB replica sends only the last GTID of each
 domain.
 """
 
-SkippedGtids: TypeAlias = ReplicaGtids | MariadbSkipWindow
+SkippedGtids: TypeAlias = ReplicaGtids | MariadbSkippedGtids
 """The transactions that are not sent to a replica: the transactions that the replica already has,
 and any after the end that it requested, as with START SLAVE UNTIL.
 """

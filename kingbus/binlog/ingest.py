@@ -15,19 +15,19 @@ These modules do the work, and share a `StreamState`:
 
 from typing import Final
 
-from kingbus.binlog.batch_cutter import BatchCutter, IngestedBatch
+from kingbus.binlog.batch_cutter import EventBatchAssembler, IngestedBatch
 from kingbus.binlog.errors import MalformedEventError, MalformedStreamError, SourceError
-from kingbus.binlog.file_tracker import FileTracker
+from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.packet_scanner import PacketScanner
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX, ReceiveBuffer
 from kingbus.binlog.resume import ResumePoint
 from kingbus.binlog.semi_sync import SemiSyncStream
-from kingbus.binlog.steady_parser import SteadyBatch, SteadyParser
+from kingbus.binlog.steady_parser import FastPathBatch, FastPathParser
 from kingbus.binlog.stream_state import StreamState
 from kingbus.pb.command_pb2 import SourceSkip
 
-__all__ = ["BATCH_BYTES", "ENTRY_BYTES_MAX", "IngestStream", "IngestedBatch", "ResumePoint"]
+__all__ = ["BATCH_BYTES", "ENTRY_BYTES_MAX", "BinlogStreamParser", "IngestedBatch", "ResumePoint"]
 
 BATCH_BYTES: Final = 1 << 20
 """The approximate size of the events in one Raft log entry under load. It is large enough to make
@@ -41,7 +41,7 @@ packet must fit into one entry.
 """
 
 
-class IngestStream:
+class BinlogStreamParser:
     """Parses the raw bytes of a replication connection to the source into batches of binlog events,
     each of which becomes one Raft log entry. An instance must not be used again after it has raised
     an error.
@@ -63,9 +63,9 @@ class IngestStream:
 
         `first_rotate_has_crc` says that the connection announced a checksum other than NONE.
         `is_numbered` says that packets have consecutive sequence numbers; on compressed connections
-        a source skips some. With `head_only` the stream ends with `FileHeadReceivedError` after the
-        first events of a file. Tests lower `packet_length_max`, so that events of several packets
-        need not have 16 MiB.
+        a source skips some. With `head_only` the stream ends with `FirstEventsReceivedError` after
+        the first events of a file. Tests lower `packet_length_max`, so that events of several
+        packets need not have 16 MiB.
         """
         assert entry_bytes_max >= ENTRY_BYTES_MAX
         assert 0 < batch_bytes <= entry_bytes_max
@@ -80,9 +80,9 @@ class IngestStream:
             packet_length_max=packet_length_max,
             is_numbered=is_numbered,
         )
-        self._batches = batches = BatchCutter(state)
-        self._files = FileTracker(state, batches)
-        self._steady = SteadyParser(state, batches, batch_bytes=batch_bytes)
+        self._batches = batches = EventBatchAssembler(state)
+        self._files = SourceFileTracker(state, batches)
+        self._steady = FastPathParser(state, batches, batch_bytes=batch_bytes)
         self._scanner = PacketScanner(
             state,
             batches,
@@ -93,17 +93,19 @@ class IngestStream:
         )
         self._failure: SourceError | None = None
 
-    def free(self) -> memoryview:
-        """Return free memory (256 KiB or more) to read the socket into. Call `wrote` afterwards."""
+    def get_write_buffer(self) -> memoryview:
+        """Return free memory (256 KiB or more) to read the socket into. Call `commit_written_bytes`
+        afterwards.
+        """
         try:
-            return self._buffer.free()
+            return self._buffer.get_write_buffer()
         except BufferError:
-            self._advance(idle=False)
-            return self._buffer.free()
+            self._parse_buffered_packets(idle=False)
+            return self._buffer.get_write_buffer()
 
-    def wrote(self, count: int) -> None:
-        """Record that `count` bytes were read into the memory from `free`."""
-        self._buffer.wrote(count)
+    def commit_written_bytes(self, count: int) -> None:
+        """Record that `count` bytes were read into the memory from `get_write_buffer`."""
+        self._buffer.commit_written_bytes(count)
         if self._failure is not None:
             self._buffer.base = self._buffer.end
 
@@ -128,7 +130,7 @@ class IngestStream:
         return bool(state.file) and not state.expects_description and state.cursor >= state.held_end
 
     @property
-    def skipped(self) -> tuple[str, int, int] | None:
+    def trailing_skipped_range(self) -> tuple[str, int, int] | None:
         """The binlog range that the source has skipped since the last stored event, as (file name,
         start, end).
 
@@ -150,27 +152,28 @@ class IngestStream:
         """Return a Raft log entry that records the binlog range that the source has just skipped
         because the relay already has its transactions.
 
-        Call this only after `take` has collected all batches, and only if `skipped` is not None.
+        Call this only after `take` has collected all batches, and only if `trailing_skipped_range`
+        is not None.
         """
-        assert self.skipped is not None
-        return self._batches.skip()
+        assert self.trailing_skipped_range is not None
+        return self._batches.build_skipped_range_entry()
 
     def receive(self, data: memoryview | bytearray | bytes) -> None:
         """Copy received bytes into the buffer."""
         view = memoryview(data)
         while view and self._failure is None:
-            room = self.free()
+            room = self.get_write_buffer()
             count = min(len(room), len(view))
             room[:count] = view[:count]
-            self._buffer.wrote(count)
+            self._buffer.commit_written_bytes(count)
             view = view[count:]
 
-    def fail(self, error: SourceError) -> None:
+    def abort_with_error(self, error: SourceError) -> None:
         """End the binlog stream with an error that the caller has found, such as a missing
         semi-sync header. Complete transactions that were received before are still returned.
         """
         if self._failure is None:
-            self._advance(idle=True)
+            self._parse_buffered_packets(idle=True)
         if self._failure is None:
             self._record_failure(error)
 
@@ -183,22 +186,22 @@ class IngestStream:
         only in full batches. Raises SourceError once all events before the error have been
         returned.
         """
-        self._advance(idle=idle)
+        self._parse_buffered_packets(idle=idle)
         ready, self._batches.ready = self._batches.ready, []
         if not ready and self._failure is not None:
             raise self._failure
         return ready
 
-    def is_steady(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Return whether the next bytes from the source may be given to `take_steady`, the
+    def can_use_fast_path(self, semi_sync: SemiSyncStream | None) -> bool:
+        """Return whether the next bytes from the source may be given to `parse_on_fast_path`, the
         low-latency parser for small transactions. That requires a stream that has not failed, has
         no buffered bytes, and is between two transactions.
         """
         return self._failure is None and self._steady.is_ready(semi_sync)
 
-    def take_steady(
+    def parse_on_fast_path(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
-    ) -> SteadyBatch | None:
+    ) -> FastPathBatch | None:
         """Parse a few small transactions from the source with the low-latency parser, and return
         them as one batch, the same batch that `take` would return.
 
@@ -209,13 +212,13 @@ class IngestStream:
         """
         if self._failure is not None:
             return None
-        return self._steady.parse_steady(data, semi_sync, unasked_bytes_max)
+        return self._steady.parse_small_transactions(data, semi_sync, unasked_bytes_max)
 
-    def _advance(self, *, idle: bool) -> None:
+    def _parse_buffered_packets(self, *, idle: bool) -> None:
         if self._failure is not None:
             return
         try:
-            while self._scanner.step(idle=idle):
+            while self._scanner.scan_next_packets(idle=idle):
                 pass
             if idle:
                 self._batches.emit_complete_transactions()
@@ -224,7 +227,7 @@ class IngestStream:
         except MalformedEventError as error:
             self._record_failure(
                 self._explain_first_event_error(
-                    MalformedStreamError(f"{error}, {self._state.place()}")
+                    MalformedStreamError(f"{error}, {self._state.describe_position()}")
                 )
             )
 
@@ -247,7 +250,7 @@ class IngestStream:
             and state.cursor < state.held_end
             and not state.expects_description
         ):
-            return state.held.differs(
+            return state.held.build_file_mismatch_error(
                 "the source's binlog file does not have the relay's last transaction at the "
                 f"expected position: {error}"
             )
@@ -273,7 +276,7 @@ class IngestStream:
         return self._state.open_transaction_bytes
 
     @property
-    def is_midway(self) -> bool:
+    def has_partial_input(self) -> bool:
         """Whether a transaction or a packet has only partly arrived."""
         return self.open_transaction_bytes > 0 or self._buffer.end > self._buffer.base
 
@@ -299,6 +302,6 @@ class IngestStream:
         return self._batches.last_event_time
 
     @property
-    def quiet_heartbeats(self) -> int:
+    def idle_heartbeat_count(self) -> int:
         """The number of heartbeats with which the source said that it had nothing more to send."""
         return self._files.quiet_heartbeats

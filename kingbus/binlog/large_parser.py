@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from kingbus.binlog.batch_cutter import BatchCutter
+from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, classify_query
 from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, MalformedStreamError
 from kingbus.binlog.event_types import EventType, event_type_name
@@ -21,11 +21,11 @@ from kingbus.binlog.stream_state import StreamState
 class LargeEventParser:
     """Parses an event that spans several packets. `StreamState.large` holds the progress."""
 
-    def __init__(self, state: StreamState, batches: BatchCutter) -> None:
+    def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
         self._state = state
         self._batches = batches
 
-    def begin(self, at: int, stop: int, header: EventHeader) -> None:
+    def handle_first_packet(self, at: int, stop: int, header: EventHeader) -> None:
         """Handle the first packet of a large event."""
         state = self._state
         event = state.buffer.view[at + PACKET_EVENT_OFFSET : stop]
@@ -44,18 +44,18 @@ class LargeEventParser:
             raise EventTooLargeError(
                 f"a {event_type_name(header.type)} event of "
                 f"{header.size} bytes is too large for the "
-                f"relay to read, {state.place()}"
+                f"relay to read, {state.describe_position()}"
             )
         if header.size < len(event):
             raise MalformedStreamError(
                 f"an event of {len(event)} bytes or more has the size {header.size} in its header, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         large = LargeEvent(header=header, start=state.cursor)
         if state.cursor == state.held_end:
             state.held.check_first_new_event(header.type)
         if state.cursor >= state.held_end:
-            self._batches.begin()
+            self._batches.begin_batch_if_empty()
             large.split = state.transactions.begin_large_event(
                 self._batches.builder,
                 code,
@@ -67,14 +67,14 @@ class LargeEventParser:
             types, starts = np.array([header.type], dtype=np.uint8), np.array([state.cursor])
             state.held.check_events_are_stored(types, starts, starts + header.size)
         large.take(event, crc_bytes=state.reader.crc_bytes)
-        self._keep(large, at, stop)
+        self._store_or_discard_packet(large, at, stop)
         state.large = large
 
     def add(self, large: LargeEvent, at: int, stop: int) -> None:
         """Handle a packet of a large event after the first."""
         state = self._state
         if large.split is not None and not self._batches.builder.packets:
-            self._batches.begin()
+            self._batches.begin_batch_if_empty()
         large.take(
             state.buffer.view[at + PACKET_HEADER_BYTES : stop], crc_bytes=state.reader.crc_bytes
         )
@@ -83,45 +83,47 @@ class LargeEventParser:
             raise MalformedStreamError(
                 f"an event of {large.received} bytes has the size {large.header.size} in its "
                 "header, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         if is_last:
-            self._end(large, at, stop)
+            self._handle_last_packet(large, at, stop)
         else:
-            self._keep(large, at, stop)
+            self._store_or_discard_packet(large, at, stop)
 
-    def _keep(self, large: LargeEvent, at: int, stop: int) -> None:
+    def _store_or_discard_packet(self, large: LargeEvent, at: int, stop: int) -> None:
         if large.split is None:
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
         else:
             offset = np.array([at - self._state.buffer.base], dtype=np.int64)
             self._batches.builder.add_packets(offset, stop - at)
 
-    def _end(self, large: LargeEvent, at: int, stop: int) -> None:
+    def _handle_last_packet(self, large: LargeEvent, at: int, stop: int) -> None:
         state = self._state
         header, end = large.header, large.start + large.header.size
         is_left_out = header.log_pos == 0 and state.is_mariadb
         if end & POSITION_MASK_32 != header.log_pos and not is_left_out:
             raise MalformedStreamError(
                 f"an event that ends at {end} has the end position {header.log_pos} in its header, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         if state.verify_checksums and state.reader.crc_bytes and not large.is_intact:
             raise ChecksumMismatchError(
                 f"the checksum of a {event_type_name(header.type)} event of {header.size} bytes "
-                f"is wrong, {state.place()}"
+                f"is wrong, {state.describe_position()}"
             )
         crc = large.checksum if state.reader.crc_bytes else large.crc
         state.large = None
         state.cursor = end
         if large.split is None:
-            state.held.compare(np.array([large.start]), np.array([end]), lambda _event: crc)
-            self._batches.drop(stop)
+            state.held.verify_last_transaction(
+                np.array([large.start]), np.array([end]), lambda _event: crc
+            )
+            self._batches.discard_packet(stop)
             return
-        self._keep(large, at, stop)
+        self._store_or_discard_packet(large, at, stop)
         builder = self._batches.builder
         builder.events += 1
         builder.add_event_times(header.timestamp, header.timestamp)
         state.transactions.end_large_event(builder, large.split, end=end, crc=crc)
         if state.transactions.open is None:
-            self._batches.mark_visible()
+            self._batches.mark_transaction_boundary()

@@ -13,7 +13,12 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, Run, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    SEQUENCE_MAX,
+    GtidRangeTuple,
+    MariadbGtidPosition,
+    make_domain_server_key,
+)
 
 # The body of a MariaDB GTID event has the sequence number (u64), the domain (u32) and flags (u8),
 # followed by a commit id or padding, and possibly an XID. The server id is in the event header.
@@ -64,7 +69,7 @@ class MariaDBGtid:
         )
 
     @property
-    def key(self) -> bytes:
+    def domain_server_key(self) -> bytes:
         """The 16 bytes that stand for this domain and server id in a `GtidSet`, in place of a MySQL
         server uuid.
         """
@@ -103,12 +108,12 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
     return gtids
 
 
-def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> Position:
+def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> MariadbGtidPosition:
     """Return the last entry of each domain in a GTID_LIST. Raises MalformedEventError."""
-    return Position({}).after(_iter_gtid_list_entries(event, crc_bytes))
+    return MariadbGtidPosition({}).after(_iter_gtid_list_entries(event, crc_bytes))
 
 
-def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
+def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[GtidRangeTuple]:
     end = len(event) - crc_bytes
     if end < HEADER_BYTES + _GTID_LIST_COUNT_STRUCT.size:
         raise MalformedEventError(f"a GTID_LIST event of {len(event)} bytes is too short")
@@ -126,7 +131,7 @@ def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
 
 
 def build_artificial_gtid_list(
-    position: Position, log_pos: int, *, server_id: int, crc: bool, flags: int = 0
+    position: MariadbGtidPosition, log_pos: int, *, server_id: int, crc: bool, flags: int = 0
 ) -> bytes:
     """Build the artificial GTID_LIST that tells a replica which GTIDs it has at `log_pos`."""
     entries: Sequence[bytes] = [

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from kingbus.binlog.checksum import CRC_BYTES, append_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import QUERY_POST_HEADER
+from kingbus.binlog.events import QUERY_STATUS_VARS_OFFSET
 from kingbus.binlog.header import HEADER_BYTES, BytesLike
 from kingbus.binlog.mariadb import FLAG_STANDALONE, GTID_BYTES_MIN, GTID_FLAGS_OFFSET
 
@@ -26,16 +26,16 @@ CAPABILITY_TOLERATE_HOLES: Final = 2
 """The lowest value of a replica's `@mariadb_slave_capability` at which events that the replica does
 not understand may be omitted, instead of being replaced by dummy events.
 """
-BINLOG_CHECKPOINT: Final = 3
+CAPABILITY_BINLOG_CHECKPOINT: Final = 3
 """The capability level from which a replica knows BINLOG_CHECKPOINT."""
-GTID: Final = 4
+CAPABILITY_GTID: Final = 4
 """The capability level from which a replica also knows GTID and GTID_LIST."""
 
 _EVENT_TYPE_OFFSET: Final = 4
 _HEADER_FLAGS_OFFSET: Final = 17
 _FLAG_THREAD_SPECIFIC: Final = 0x0004
 _FLAG_SUPPRESS_USE: Final = 0x0008
-_QUERY_BYTES_MIN: Final = QUERY_POST_HEADER + 2
+_QUERY_BYTES_MIN: Final = QUERY_STATUS_VARS_OFFSET + 2
 _USER_VAR_BYTES_MIN: Final = HEADER_BYTES + 6
 _PLAIN_GTID_EVENT_BYTES: Final = HEADER_BYTES + 19
 """The size of a MariaDB GTID event without a commit id. A BEGIN query event has exactly this size,
@@ -56,13 +56,13 @@ def unsupported_event_types(capability: int, *, annotate: bool) -> NDArray[np.bo
     table[EventType.ANNOTATE_ROWS] = not annotate and (
         capability < CAPABILITY_ANNOTATE or capability >= CAPABILITY_TOLERATE_HOLES
     )
-    table[EventType.BINLOG_CHECKPOINT] = capability < BINLOG_CHECKPOINT
-    table[EventType.GTID_MARIADB] = table[EventType.GTID_LIST] = capability < GTID
+    table[EventType.BINLOG_CHECKPOINT] = capability < CAPABILITY_BINLOG_CHECKPOINT
+    table[EventType.GTID_MARIADB] = table[EventType.GTID_LIST] = capability < CAPABILITY_GTID
     table.setflags(write=False)
     return table
 
 
-def replacement(event: BytesLike, capability: int, *, crc: bool) -> bytes | None:
+def build_replacement_event(event: BytesLike, capability: int, *, crc: bool) -> bytes | None:
     """Return the replacement for an event that the client does not know, or None to leave it
     out.
     """

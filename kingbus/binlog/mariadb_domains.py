@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from kingbus.binlog.batch import Run
+from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.errors import InconsistentTransactionError, SequenceOutOfOrderError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import (
-    Position,
+    MariadbGtidPosition,
     is_mariadb_key,
     make_domain_server_key,
     split_domain_server_key,
@@ -21,16 +21,16 @@ class DomainTracker:
     __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_sought")
 
     def __init__(self, resume: ResumePoint) -> None:
-        self._may_fall = resume.may_fall
+        self._may_fall = resume.allows_out_of_order_sequences
         self._last = dict(resume.last_gtids.last)
         self._ends = last_sequence_by_server(resume.executed)
-        highest = Position.of(resume.executed).last
+        highest = MariadbGtidPosition.from_gtid_set(resume.executed).last
         self._highest = {domain: number for domain, (_, number) in highest.items()}
         # In these MariaDB replication domains, the source has accepted the GTID from which the
         # relay asked to continue, but has not sent a transaction yet.
         self._sought = set() if resume.by_position else set(self._last)
 
-    def take(self, runs: Sequence[Run], *, place: str) -> bool:
+    def take(self, runs: Sequence[GtidRange], *, place: str) -> bool:
         """Record the GTIDs of the next MariaDB transactions, and return whether any is out of
         order.
 
@@ -57,7 +57,7 @@ class DomainTracker:
         self._sought -= last.keys()
         return falls
 
-    def take_steady(self, runs: Sequence[Run]) -> bool:
+    def record_if_ascending(self, runs: Sequence[GtidRange]) -> bool:
         """Record the GTIDs of the next MariaDB transactions, but only if their sequence numbers
         rise within each replication domain. Otherwise return False and change nothing.
         """
@@ -75,7 +75,7 @@ class DomainTracker:
             self._sought -= last.keys()
         return True
 
-    def _check_sequence_decrease(self, run: Run, end: int, highest: int, place: str) -> None:
+    def _check_sequence_decrease(self, run: GtidRange, end: int, highest: int, place: str) -> None:
         sent = format_gtid(run.uuid, "", run.first)
         if run.first <= end:
             raise InconsistentTransactionError(
@@ -92,14 +92,14 @@ class DomainTracker:
                 f"domain, {place}, which not all members can serve"
             )
 
-    def lacks(self, listed: GtidSet, last: Position) -> bool:
+    def has_gap_before_file(self, listed: GtidSet, last: MariadbGtidPosition) -> bool:
         """Return whether the relay lacks transactions that a MariaDB source logged before its next
         binlog file.
 
         `listed` is the GTID set in that file's GTID_LIST event, and `last` is the event's last GTID
         of each domain.
         """
-        passed = domains_past_position(Position(self._last), listed, last)
+        passed = domains_past_position(MariadbGtidPosition(self._last), listed, last)
         for domain, (server, number) in last.last.items():
             if number <= self._ends.get(make_domain_server_key(domain, server), 0):
                 continue

@@ -4,9 +4,9 @@ They are stored in the same form as MySQL's: a key of domain and server replaces
 and the sequence number is the transaction number.
 
 A *position* is the last GTID of each domain. It includes everything before it in that domain, from
-any server. `Position` compares numbers, which is exact while they rise in a domain. Without
-`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and
-`MariadbSkipWindow` finds a position in it.
+any server. `MariadbGtidPosition` compares numbers, which is exact while they rise in a domain.
+Without `gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and
+`MariadbSkippedGtids` finds a position in it.
 """
 
 import re
@@ -33,7 +33,7 @@ _MARIADB_KEY_STRUCT: Final = Struct(">8sII")
 _GTID_PATTERN: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
 _U32_MAX: Final = 0xFFFF_FFFF
 
-Run: TypeAlias = tuple[bytes, str, int, int]
+GtidRangeTuple: TypeAlias = tuple[bytes, str, int, int]
 """A range of consecutive GTIDs: the server uuid (or MariaDB key), the tag, the first number and the
 last number.
 """
@@ -78,17 +78,17 @@ class _HasGtidRanges(Protocol):
     """
 
     def uuids(self) -> Collection[bytes]: ...
-    def runs(self) -> Iterable[Run]: ...
+    def runs(self) -> Iterable[GtidRangeTuple]: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class MariadbGtidPosition:
     """The last GTID of each domain: domain -> (server, sequence number)."""
 
     last: Mapping[int, tuple[int, int]]
 
     @classmethod
-    def parse(cls, text: str) -> "Position":
+    def parse(cls, text: str) -> "MariadbGtidPosition":
         """Parse a position like `0-1-5,1-2-7`. If a domain is repeated, the higher number counts.
 
         Raises MalformedPositionError.
@@ -108,7 +108,7 @@ class Position:
         return cls(last)
 
     @classmethod
-    def of(cls, gtids: _HasGtidRanges) -> "Position":
+    def from_gtid_set(cls, gtids: _HasGtidRanges) -> "MariadbGtidPosition":
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_mariadb_key, gtids.uuids())):
@@ -122,14 +122,14 @@ class Position:
                 last[domain] = server, sequence
         return cls(last)
 
-    def after(self, runs: Iterable[Run]) -> "Position":
+    def after(self, runs: Iterable[GtidRangeTuple]) -> "MariadbGtidPosition":
         """Return the position after these transactions, which must be in the order of the log."""
         last = dict(self.last)
         for key, _, _, sequence in runs:
             if is_mariadb_key(key):
                 domain, server = split_domain_server_key(key)
                 last[domain] = server, sequence
-        return Position(last)
+        return MariadbGtidPosition(last)
 
     def __str__(self) -> str:
         return ",".join(
@@ -137,7 +137,7 @@ class Position:
             for domain, (server, sequence) in sorted(self.last.items())
         )
 
-    def end_of(self, uuid: bytes) -> int:
+    def sequence_in_domain(self, uuid: bytes) -> int:
         """Return this GTID position's sequence number in the MariaDB domain that `uuid`, a key from
         `make_domain_server_key`, belongs to. Return 0 for an unknown domain or a MySQL uuid.
         """
@@ -145,16 +145,16 @@ class Position:
             return 0
         return self.last.get(split_domain_server_key(uuid)[0], (0, 0))[1]
 
-    def covers(self, other: "Position") -> bool:
+    def covers(self, other: "MariadbGtidPosition") -> bool:
         """Return whether this position is at or past `other` in every domain."""
         return all(
             self.last.get(domain, (0, 0))[1] >= sequence
             for domain, (_, sequence) in other.last.items()
         )
 
-    def domains_ahead_of(self, other: "Position") -> "Position":
+    def domains_ahead_of(self, other: "MariadbGtidPosition") -> "MariadbGtidPosition":
         """Return the part of this position for the domains in which it is ahead of `other`."""
-        return Position(
+        return MariadbGtidPosition(
             {
                 domain: end
                 for domain, end in self.last.items()
@@ -167,21 +167,21 @@ class Position:
 
     def contains(self, gtids: _HasGtidRanges) -> bool:
         """Return whether all GTIDs of a set are at or before this position."""
-        return all(last <= self.end_of(uuid) for uuid, _, _, last in gtids.runs())
+        return all(last <= self.sequence_in_domain(uuid) for uuid, _, _, last in gtids.runs())
 
     def meets(self, gtids: _HasGtidRanges) -> bool:
         """Return whether any GTID of a set is at or before this position."""
-        return any(first <= self.end_of(uuid) for uuid, _, first, _ in gtids.runs())
+        return any(first <= self.sequence_in_domain(uuid) for uuid, _, first, _ in gtids.runs())
 
     def contains_gtid(self, uuid: bytes, _tag: str, number: int) -> bool:
-        return number <= self.end_of(uuid)
+        return number <= self.sequence_in_domain(uuid)
 
-    def overlaps_run(self, uuid: bytes, _tag: str, first: int, _last: int) -> bool:
+    def overlaps_range(self, uuid: bytes, _tag: str, first: int, _last: int) -> bool:
         """Return whether any number from `first` on is at or before this position."""
-        return first <= self.end_of(uuid)
+        return first <= self.sequence_in_domain(uuid)
 
 
-class PositionTracker:
+class MariadbPositionTracker:
     """Tracks whether a reader of the log has reached a MariaDB position, domain by domain.
 
     As in MariaDB's `send_event_to_slave`, all transactions of a domain are before the position
@@ -191,7 +191,7 @@ class PositionTracker:
 
     __slots__ = ("_ends", "ahead")
 
-    def __init__(self, position: Position) -> None:
+    def __init__(self, position: MariadbGtidPosition) -> None:
         self.ahead = dict(position.last)
         """The domains in which the reader has not reached the position yet, with their target
         GTIDs.
@@ -200,7 +200,7 @@ class PositionTracker:
         # has before the target GTID position.
         self._ends: dict[bytes, int] = {}
 
-    def end_of(self, key: bytes) -> int:
+    def last_sequence_before_target(self, key: bytes) -> int:
         """Return the highest sequence number of the MariaDB domain and server `key` that lies at or
         before the target GTID position.
 
@@ -211,13 +211,15 @@ class PositionTracker:
             return SEQUENCE_MAX
         return self._ends.get(key, 0)
 
-    def is_in(self, gtids: _HasGtidRanges) -> bool:
+    def is_target_reached_in(self, gtids: _HasGtidRanges) -> bool:
         """Return whether the transactions in `gtids` reach the target GTID of any MariaDB domain in
         which the binlog reader has not reached its target yet.
         """
-        return bool(self.ahead) and any(self._reached(run) is not None for run in gtids.runs())
+        return bool(self.ahead) and any(
+            self._domain_reached_by_range(run) is not None for run in gtids.runs()
+        )
 
-    def _reached(self, run: Run) -> int | None:
+    def _domain_reached_by_range(self, run: GtidRangeTuple) -> int | None:
         if not is_mariadb_key(run[0]):
             return None
         domain, server = split_domain_server_key(run[0])
@@ -226,18 +228,18 @@ class PositionTracker:
             domain if target is not None and target[0] == server and target[1] <= run[3] else None
         )
 
-    def read(self, runs: Iterable[Run]) -> None:
+    def advance_over_transactions(self, runs: Iterable[GtidRangeTuple]) -> None:
         """Record that the binlog reader has passed these GTID ranges, and note each MariaDB domain
         whose target GTID they reach. The ranges must be in binlog order.
         """
         for run in runs:
             key, _, _, last = run
-            if (domain := self._reached(run)) is not None:
+            if (domain := self._domain_reached_by_range(run)) is not None:
                 self._ends[key] = self.ahead.pop(domain)[1]
             elif is_mariadb_key(key) and split_domain_server_key(key)[0] in self.ahead:
                 self._ends[key] = last
 
-    def begin_file(self, before: _HasGtidRanges, position: Position) -> None:
+    def advance_to_file_start(self, before: _HasGtidRanges, position: MariadbGtidPosition) -> None:
         """Record that the binlog reader has arrived at the start of a file. `before` and `position`
         are the GTID set and the MariaDB GTID position that precede the file.
 
@@ -246,7 +248,7 @@ class PositionTracker:
         """
         runs = list(before.runs()) if self.ahead else []
         for run in runs:
-            if (domain := self._reached(run)) is None:
+            if (domain := self._domain_reached_by_range(run)) is None:
                 continue
             target = self.ahead.pop(domain)
             self._ends[run[0]] = target[1]
@@ -257,39 +259,41 @@ class PositionTracker:
 
 
 class _GtidSetQueries(Protocol):
-    """The methods of `gtid.GtidSet` that `MariadbSkipWindow` calls."""
+    """The methods of `gtid.GtidSet` that `MariadbSkippedGtids` calls."""
 
-    def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
-    def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
+    def contains_range(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
+    def overlaps_range(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
 
 
-class MariadbSkipWindow:
+class MariadbSkippedGtids:
     """Decides which transactions are not sent to a MariaDB replica: everything up to the replica's
     GTID position (`had`), and everything after its START SLAVE UNTIL position (`until`).
 
     If `until` is given, a domain that it does not name is skipped completely. The answers are valid
     only for transactions that were already passed to `read` of both trackers, or that contain
-    neither position (see `is_in`).
+    neither position (see `is_target_reached_in`).
     """
 
     __slots__ = ("given_up", "had", "places", "until")
 
-    def __init__(self, had: Position, until: Position | None = None) -> None:
+    def __init__(self, had: MariadbGtidPosition, until: MariadbGtidPosition | None = None) -> None:
         self.given_up: _GtidSetQueries | None = None
         """Transactions that an operator declared lost. They are skipped wherever they are in the
         log.
         """
-        self.had = PositionTracker(had)
-        self.until = None if until is None else PositionTracker(until)
+        self.had = MariadbPositionTracker(had)
+        self.until = None if until is None else MariadbPositionTracker(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)
 
     def _last_sequence_to_send(self, uuid: bytes) -> int:
-        return SEQUENCE_MAX if self.until is None else self.until.end_of(uuid)
+        return SEQUENCE_MAX if self.until is None else self.until.last_sequence_before_target(uuid)
 
     def _skips_whole_range(self, uuid: bytes, first: int, last: int) -> bool:
-        if self.given_up is not None and self.given_up.contains_run(uuid, "", first, last):
+        if self.given_up is not None and self.given_up.contains_range(uuid, "", first, last):
             return True
-        return last <= self.had.end_of(uuid) or first > self._last_sequence_to_send(uuid)
+        return last <= self.had.last_sequence_before_target(
+            uuid
+        ) or first > self._last_sequence_to_send(uuid)
 
     def contains(self, gtids: _HasGtidRanges) -> bool:
         return all(
@@ -298,13 +302,15 @@ class MariadbSkipWindow:
 
     def meets(self, gtids: _HasGtidRanges) -> bool:
         return any(
-            self.overlaps_run(uuid, tag, first, last) for uuid, tag, first, last in gtids.runs()
+            self.overlaps_range(uuid, tag, first, last) for uuid, tag, first, last in gtids.runs()
         )
 
     def contains_gtid(self, uuid: bytes, _tag: str, number: int) -> bool:
         return self._skips_whole_range(uuid, number, number)
 
-    def overlaps_run(self, uuid: bytes, _tag: str, first: int, last: int) -> bool:
-        if self.given_up is not None and self.given_up.overlaps_run(uuid, "", first, last):
+    def overlaps_range(self, uuid: bytes, _tag: str, first: int, last: int) -> bool:
+        if self.given_up is not None and self.given_up.overlaps_range(uuid, "", first, last):
             return True
-        return first <= self.had.end_of(uuid) or last > self._last_sequence_to_send(uuid)
+        return first <= self.had.last_sequence_before_target(
+            uuid
+        ) or last > self._last_sequence_to_send(uuid)

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
-    Position,
-    Run,
+    GtidRangeTuple,
+    MariadbGtidPosition,
     is_mariadb_key,
     make_domain_server_key,
     split_domain_server_key,
@@ -28,17 +28,21 @@ def last_sequence_by_server(gtids: GtidSet) -> dict[bytes, int]:
     return {key: last for key, _, _, last in gtids.runs() if is_mariadb_key(key)}
 
 
-def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> Position:
+def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> MariadbGtidPosition:
     """Return the MariaDB GTID position at the end of a log with this GTID set.
 
     `fallen` lists the last GTID of the domains whose sequence numbers went down, for which the set
     alone does not show the position.
     """
-    highest = Position.of(gtids)
-    return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
+    highest = MariadbGtidPosition.from_gtid_set(gtids)
+    return (
+        MariadbGtidPosition({**highest.last, **MariadbGtidPosition.parse(fallen).last})
+        if fallen
+        else highest
+    )
 
 
-def _servers_above_position(gtids: GtidSet, position: Position) -> set[bytes]:
+def _servers_above_position(gtids: GtidSet, position: MariadbGtidPosition) -> set[bytes]:
     """Return the (domain, server id) keys in `gtids` whose last sequence number is at or above that
     of the domain's GTID in `position`, leaving out the position's own server.
 
@@ -53,23 +57,23 @@ def _servers_above_position(gtids: GtidSet, position: Position) -> set[bytes]:
     return found
 
 
-def format_out_of_order_domains(gtids: GtidSet, position: Position) -> str:
+def format_out_of_order_domains(gtids: GtidSet, position: MariadbGtidPosition) -> str:
     """Format the GTIDs of a MariaDB position that are out of order, which means that another server
     in `gtids` has an equal or higher sequence number in the same domain. Return "" if there are
     none.
     """
     domains = {split_domain_server_key(key)[0] for key in _servers_above_position(gtids, position)}
-    return str(Position({domain: position.last[domain] for domain in domains}))
+    return str(MariadbGtidPosition({domain: position.last[domain] for domain in domains}))
 
 
-def update_out_of_order_domains(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
+def update_out_of_order_domains(gtids: GtidSet, fallen: str, runs: Iterable[GtidRangeTuple]) -> str:
     """Update `fallen`, the last GTIDs of the domains whose sequence numbers went down, after more
     transactions. `runs` must be in log order, and `gtids` must include them.
     """
-    return format_out_of_order_domains(gtids, Position.parse(fallen).after(runs))
+    return format_out_of_order_domains(gtids, MariadbGtidPosition.parse(fallen).after(runs))
 
 
-def trim_set_to_position(gtids: GtidSet, position: Position) -> GtidSet:
+def trim_set_to_position(gtids: GtidSet, position: MariadbGtidPosition) -> GtidSet:
     """Remove from a MariaDB GTID set the other servers whose sequence numbers reach or exceed
     `position` in their domain.
 
@@ -77,10 +81,12 @@ def trim_set_to_position(gtids: GtidSet, position: Position) -> GtidSet:
     reports to its source.
     """
     above = _servers_above_position(gtids, position)
-    return gtids.only(gtids.uuids() - above) if above else gtids
+    return gtids.filter_by_uuids(gtids.uuids() - above) if above else gtids
 
 
-def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
+def rewind_before_lost_gtids(
+    position: MariadbGtidPosition, gtids: GtidSet, given_up: GtidSet
+) -> MariadbGtidPosition:
     """Move a MariaDB GTID position back to before the transactions that an operator declared lost
     (`kingbus source give-up`).
 
@@ -90,7 +96,7 @@ def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
     """
     if not given_up:
         return position
-    rest = Position.of(gtids.subtract(given_up)).last
+    rest = MariadbGtidPosition.from_gtid_set(gtids.subtract(given_up)).last
     last = {
         domain: rest[domain]
         if given_up.contains_gtid(make_domain_server_key(domain, end[0]), "", end[1])
@@ -98,10 +104,10 @@ def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
         for domain, end in position.last.items()
         if domain in rest
     }
-    return Position(last)
+    return MariadbGtidPosition(last)
 
 
-def format_gtid_binlog_state(gtids: GtidSet, position: Position) -> str:
+def format_gtid_binlog_state(gtids: GtidSet, position: MariadbGtidPosition) -> str:
     """Format `gtid_binlog_state`: each server's last GTID, with a domain's position listed last."""
     ends = [
         (*split_domain_server_key(key), end) for key, end in last_sequence_by_server(gtids).items()
@@ -110,13 +116,15 @@ def format_gtid_binlog_state(gtids: GtidSet, position: Position) -> str:
     return ",".join(f"{domain}-{server}-{end}" for domain, server, end in ends)
 
 
-def parse_gtid_binlog_state(text: str) -> Position:
+def parse_gtid_binlog_state(text: str) -> MariadbGtidPosition:
     """Return the position in a `gtid_binlog_state` text. Raises MalformedPositionError."""
-    parts = (Position.parse(each).last for each in text.split(","))
-    return Position({domain: end for part in parts for domain, end in part.items()})
+    parts = (MariadbGtidPosition.parse(each).last for each in text.split(","))
+    return MariadbGtidPosition({domain: end for part in parts for domain, end in part.items()})
 
 
-def domains_past_position(position: Position, gtids: GtidSet, last: Position) -> set[int]:
+def domains_past_position(
+    position: MariadbGtidPosition, gtids: GtidSet, last: MariadbGtidPosition
+) -> set[int]:
     """Return the MariaDB domains in which a binlog has transactions after the GTID position
     `position`.
 

@@ -6,10 +6,10 @@ of a file and events of several packets are rare, and are handled one by one.
 
 import numpy as np
 
-from kingbus.binlog.batch_cutter import BatchCutter
+from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.boundary import IndexArray
 from kingbus.binlog.errors import (
-    FileHeadReceivedError,
+    FirstEventsReceivedError,
     MalformedStreamError,
     StreamEndedError,
     exception_for_err_packet,
@@ -17,7 +17,7 @@ from kingbus.binlog.errors import (
 )
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType, event_type_name
 from kingbus.binlog.events import Heartbeat, Rotate
-from kingbus.binlog.file_tracker import FileTracker
+from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, EventHeader
 from kingbus.binlog.large_parser import LargeEventParser
 from kingbus.binlog.packet_layout import (
@@ -28,20 +28,20 @@ from kingbus.binlog.packet_layout import (
     POSITION_MASK_32,
 )
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
-from kingbus.binlog.run_parser import RunParser
+from kingbus.binlog.run_parser import BulkEventParser
 from kingbus.binlog.stream_state import StreamState
 
 
 class PacketScanner:
-    """Splits the receive buffer into packets for the parsers. `IngestStream` documents the
+    """Splits the receive buffer into packets for the parsers. `BinlogStreamParser` documents the
     options.
     """
 
     def __init__(
         self,
         state: StreamState,
-        batches: BatchCutter,
-        files: FileTracker,
+        batches: EventBatchAssembler,
+        files: SourceFileTracker,
         *,
         batch_bytes: int,
         entry_bytes_max: int,
@@ -50,13 +50,13 @@ class PacketScanner:
         self._state = state
         self._batches = batches
         self._files = files
-        self._runs = RunParser(state, batches, files)
+        self._runs = BulkEventParser(state, batches, files)
         self._large = LargeEventParser(state, batches)
         self._batch_bytes = batch_bytes
         self._entry_bytes_max = entry_bytes_max
         self._head_only = head_only
 
-    def step(self, *, idle: bool) -> bool:
+    def scan_next_packets(self, *, idle: bool) -> bool:
         """Parse buffered MySQL packets, up to about the size of one Raft log entry, and return
         whether another call may make progress. Unless the connection is `idle`, wait until that
         many bytes are buffered.
@@ -65,7 +65,9 @@ class PacketScanner:
         if not idle and len(buffer) < self._batch_bytes:
             return False
         at = buffer.base + builder.bytes
-        offsets, stop = buffer.walk(at, max(at + 1, buffer.base + self._batch_bytes))
+        offsets, stop = buffer.find_complete_packets(
+            at, max(at + 1, buffer.base + self._batch_bytes)
+        )
         is_full = False
         if len(offsets) and stop - buffer.base > self._entry_bytes_max:
             # Leave the last packet for the next Raft log entry, because it would make the current
@@ -97,7 +99,7 @@ class PacketScanner:
                 self._scan_packets(offsets[:at], int(offsets[at]))
             raise MalformedStreamError(
                 f"the source sent packet sequence number {numbers[at]} instead of "
-                f"{state.sequence}, {state.place()}"
+                f"{state.sequence}, {state.describe_position()}"
             )
         state.sequence = (state.sequence + len(numbers)) & 0xFF
         stops = np.append(offsets[1:], stop)
@@ -134,7 +136,9 @@ class PacketScanner:
         if state.transactions.open is None:
             state.open_transaction_bytes = 0
         else:
-            state.open_transaction_bytes = state.cursor - state.transactions.open_position + large
+            state.open_transaction_bytes = (
+                state.cursor - state.transactions.open_transaction_start + large
+            )
 
     def _handle_special_packet(self, at: int, stop: int) -> None:
         """Handle a packet that is not an ordinary event, or whose event spans several packets."""
@@ -144,7 +148,9 @@ class PacketScanner:
             self._large.add(state.large, at, stop)
             return
         if length == 0:
-            raise MalformedStreamError(f"the source sent an empty packet, {state.place()}")
+            raise MalformedStreamError(
+                f"the source sent an empty packet, {state.describe_position()}"
+            )
         mark = data[at + PACKET_HEADER_BYTES]
         payload = state.buffer.view[at + PACKET_HEADER_BYTES : stop]
         if mark == 0xFE and length < 9:
@@ -153,17 +159,17 @@ class PacketScanner:
             raise exception_for_err_packet(*parse_err_packet(bytes(payload)))
         if mark != 0 or length <= HEADER_BYTES:
             raise MalformedStreamError(
-                f"a packet of {length} bytes starts with {mark:#04x}, {state.place()}"
+                f"a packet of {length} bytes starts with {mark:#04x}, {state.describe_position()}"
             )
         event = payload[1:]
         header = EventHeader.decode(event)
         if length == state.packet_length_max:
-            self._large.begin(at, stop, header)
+            self._large.handle_first_packet(at, stop, header)
             return
         if header.size != len(event):
             raise MalformedStreamError(
                 f"an event of {len(event)} bytes has the size {header.size} in its header, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         self._handle_special_event(at, stop, header, event)
 
@@ -175,17 +181,17 @@ class PacketScanner:
         if is_rotate and header.log_pos == 0 and header.is_artificial:
             state.check_crc(event, header.type)
             self._files.rotate(Rotate.decode(event, crc_bytes=state.reader.crc_bytes))
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
         elif not state.file:
             raise MalformedStreamError(
                 f"the stream starts with {event_type_name(header.type)} instead of a ROTATE event"
             )
         elif header.type == EventType.FORMAT_DESCRIPTION:
-            self._files.format_description(at, stop, header, event)
+            self._files.handle_format_description(at, stop, header, event)
         elif header.type in HEARTBEAT_TYPES:
             state.check_crc(event, header.type)
             self._files.heartbeat(Heartbeat.decode(event, crc_bytes=state.reader.crc_bytes))
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
         elif header.type == EventType.START_ENCRYPTION:
             self._handle_start_encryption(at, stop, header, event)
         elif header.type == EventType.GTID_LIST and header.is_artificial:
@@ -193,7 +199,7 @@ class PacketScanner:
             # Like MySQL's heartbeat, an artificial GTID_LIST marks the end of skipped events.
             position = state.cursor + ((header.log_pos - state.cursor) & POSITION_MASK_32)
             self._files.skip_to_position(position, "GTID_LIST")
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
         elif (
             header.log_pos == 0
             and (state.cursor + header.size) & POSITION_MASK_32
@@ -201,7 +207,7 @@ class PacketScanner:
         ):
             raise MalformedStreamError(
                 f"the source unexpectedly sent an artificial {event_type_name(header.type)} event, "
-                f"{state.place()}"
+                f"{state.describe_position()}"
             )
         else:
             if header.type == EventType.PREVIOUS_GTIDS:
@@ -210,7 +216,7 @@ class PacketScanner:
                 self._files.gtid_list(event)
             self._runs.parse(np.array([at]), np.array([stop]))
             if self._head_only and header.type in {EventType.PREVIOUS_GTIDS, EventType.GTID_LIST}:
-                raise FileHeadReceivedError(
+                raise FirstEventsReceivedError(
                     f"the requested first events of binlog file {state.file} were received"
                 )
 
@@ -227,7 +233,7 @@ class PacketScanner:
             state.check_crc(event, header.type)
             # Discard the event, because it is only a copy that the source sends before the
             # requested position.
-            self._batches.drop(stop)
+            self._batches.discard_packet(stop)
             return
         expects_gtid_list = state.expects_previous_gtids
         self._runs.parse(np.array([at]), np.array([stop]))

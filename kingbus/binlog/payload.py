@@ -11,7 +11,7 @@ import zstandard
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.header import EVENT_SIZE_OFFSET, HEADER_BYTES
-from kingbus.binlog.table_map import packed
+from kingbus.binlog.table_map import read_lenenc_int
 
 EVENT_BYTES_MAX: Final = 16 << 20
 """The most bytes that are returned of one event in a compressed transaction. A larger event is
@@ -31,7 +31,7 @@ default level needs 2 MiB.
 """
 
 
-def is_whole(event: bytes) -> bool:
+def is_event_untruncated(event: bytes) -> bool:
     """Return whether `PayloadReader` returned all of this event, and not only its beginning."""
     return len(event) == _declared_event_size(event)
 
@@ -63,14 +63,15 @@ class PayloadReader:
         return self._compression is not None and not (self._unpack or self._left or is_in_event)
 
     def take(self, part: bytes) -> Iterator[bytes]:
-        """Decompress the next part, and yield the events that are now complete; see `is_whole`.
+        """Decompress the next part, and yield the events that are now complete; see
+        `is_event_untruncated`.
 
         Raises MalformedEventError.
         """
-        for data in self.unpack(part):
+        for data in self.decompress_raw_bytes(part):
             yield from self._split_into_events(data)
 
-    def unpack(self, part: bytes) -> Iterator[bytes]:
+    def decompress_raw_bytes(self, part: bytes) -> Iterator[bytes]:
         """Decompress the next part like `take`, but yield raw bytes without regard to event
         boundaries.
         """
@@ -87,7 +88,7 @@ class PayloadReader:
         """
         at, fields = HEADER_BYTES, {_COMPRESSION: _ZSTD}
         while at < len(start):
-            kind, at = packed(start, at)
+            kind, at = read_lenenc_int(start, at)
             if kind == _END:
                 self._kept, self._compression = b"", fields[_COMPRESSION]
                 if self._compression == _ZSTD:
@@ -97,9 +98,9 @@ class PayloadReader:
                         f"a transaction with the unsupported compression type {self._compression}"
                     )
                 return start[at:]
-            size, at = packed(start, at)
+            size, at = read_lenenc_int(start, at)
             if kind in {_COMPRESSION, _UNPACKED_SIZE}:
-                fields[kind], _ = packed(start, at)
+                fields[kind], _ = read_lenenc_int(start, at)
             at += size
             if at > _HEADER_BYTES_MAX:
                 raise MalformedEventError("the header of a compressed transaction has no end")

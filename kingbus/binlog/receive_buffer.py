@@ -92,8 +92,9 @@ class ReceiveBuffer:
     def __len__(self) -> int:
         return self.end - self.base
 
-    def free(self) -> memoryview:
-        """Return free memory to read into, at least READ_BYTES_MIN. Call `wrote` afterwards.
+    def get_write_buffer(self) -> memoryview:
+        """Return free memory to read into, at least READ_BYTES_MIN. Call `commit_written_bytes`
+        afterwards.
 
         Offsets in the buffer may change. Raises BufferError if the buffer is full because complete
         packets were not removed.
@@ -114,11 +115,11 @@ class ReceiveBuffer:
                 self._allocate(self._capacity_max)
         return self.view[self.end : len(self.data) - _END_PADDING_BYTES]
 
-    def wrote(self, count: int) -> None:
+    def commit_written_bytes(self, count: int) -> None:
         self.end += count
         assert self.end <= len(self.data) - _END_PADDING_BYTES
 
-    def walk(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
+    def find_complete_packets(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
         """Return the offsets of the complete packets that start from `at` and before `until`.
 
         The second value is the end of the last packet, which may lie after `until`.

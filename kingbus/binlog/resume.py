@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from kingbus.binlog.batch import Run
+from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, EventCodeArray, IndexArray
 from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import FileStart, LastTransaction
 
 
@@ -56,32 +56,32 @@ class ResumePoint:
     """
     gtid_mode: bool = True
     """Whether every transaction must have a GTID."""
-    held_files: Mapping[str, int] = field(default_factory=dict)
+    creation_time_by_stored_file: Mapping[str, int] = field(default_factory=dict)
     """The names of the binlog files received from this source in the current series (epoch), each
     with the timestamp of its FORMAT_DESCRIPTION, or 0 if the file is purged.
     """
-    may_repeat: bool = True
+    source_may_skip_transactions: bool = True
     """Whether the source's file may have transactions after `position` that the relay already has,
     which the source then skips.
     """
-    mariadb_position: Position | None = None
+    mariadb_position: MariadbGtidPosition | None = None
     """The GTID position after which MariaDB is asked to continue; None if that is the end of
     `executed`.
     """
-    may_fall: bool = True
+    allows_out_of_order_sequences: bool = True
     """Whether all cluster nodes are new enough to serve a MariaDB domain whose sequence numbers go
     down.
     """
 
     @property
-    def last_gtids(self) -> Position:
+    def last_gtids(self) -> MariadbGtidPosition:
         """The MariaDB position to continue after: `mariadb_position`, or else the end of
         `executed`.
         """
-        return self.mariadb_position or Position.of(self.executed)
+        return self.mariadb_position or MariadbGtidPosition.from_gtid_set(self.executed)
 
 
-class StoredPartChecker:
+class ResentEventChecker:
     """Checks the events that the source sends from the part of a file that is already stored.
 
     In a dump by position, the last stored transaction arrives again and is compared. In a dump by
@@ -102,7 +102,7 @@ class StoredPartChecker:
         # This is true once a transaction was discarded because the relay already has its GTID.
         self._has_gtid = False
 
-    def differs(self, text: str) -> SourceError:
+    def build_file_mismatch_error(self, text: str) -> SourceError:
         """Build the error for a source binlog file whose content differs from the relay's stored
         file of the same name.
 
@@ -117,7 +117,7 @@ class StoredPartChecker:
         """
         start = self._resume.file_start
         if start is not None and start.previous_gtids not in {b"", previous_gtids}:
-            raise self.differs(
+            raise self.build_file_mismatch_error(
                 f"the source's {self._resume.file_name} begins after other transactions than the "
                 "relay's"
             )
@@ -127,15 +127,19 @@ class StoredPartChecker:
         relay's copy of the file, although the relay cannot have any later transaction of that file.
         """
         resume = self._resume
-        if position > resume.position and not resume.may_repeat:
-            raise self.differs(
+        if position > resume.position and not resume.source_may_skip_transactions:
+            raise self.build_file_mismatch_error(
                 "the binlog files differ: the transactions that the relay has end at position "
                 f"{position} of the source's {resume.file_name}, but at {resume.position} of the "
                 "relay's copy"
             )
 
     def check_events_are_stored(
-        self, types: EventCodeArray, starts: IndexArray, ends: IndexArray, gtids: Sequence[Run] = ()
+        self,
+        types: EventCodeArray,
+        starts: IndexArray,
+        ends: IndexArray,
+        gtids: Sequence[GtidRange] = (),
     ) -> None:
         """After a reconnect, check the events that the source sends from the part of a binlog file
         that the relay has already stored.
@@ -145,7 +149,7 @@ class StoredPartChecker:
         """
         resume, classes = self._resume, CLASS_OF_TYPE[types]
         if ends[-1] > resume.position:
-            raise self.differs(
+            raise self.build_file_mismatch_error(
                 f"the binlog files differ: at the source, position {resume.position} of "
                 f"{resume.file_name} lies inside an event, but the relay's last event ends there"
             )
@@ -156,7 +160,7 @@ class StoredPartChecker:
             unproven &= ~is_incident
             if self._last is not None:
                 # Events up to the end of the relay's last stored transaction need no proof here,
-                # because `compare` verifies that transaction by its checksums.
+                # because `verify_last_transaction` verifies that transaction by its checksums.
                 unproven &= ends > self._last.end_position
         else:
             self._check_gtids_are_stored(gtids)
@@ -164,17 +168,17 @@ class StoredPartChecker:
             unproven &= ~follows_gtid | is_incident
             self._has_gtid |= bool(gtids)
         if unproven.any():
-            raise self.differs(
+            raise self.build_file_mismatch_error(
                 f"the source has an event that the relay lacks at position "
                 f"{starts[unproven.argmax()]} of {resume.file_name}, which the relay has up to "
                 f"{resume.position}"
             )
 
-    def _check_gtids_are_stored(self, gtids: Sequence[Run]) -> None:
+    def _check_gtids_are_stored(self, gtids: Sequence[GtidRange]) -> None:
         resume = self._resume
         for run in gtids:
-            if not resume.executed.contains_run(run.uuid, run.tag, run.first, run.last):
-                raise self.differs(
+            if not resume.executed.contains_range(run.uuid, run.tag, run.first, run.last):
+                raise self.build_file_mismatch_error(
                     f"the relay has {resume.file_name} up to {resume.position}, but lacks "
                     f"{format_gtid(run.uuid, run.tag, run.last)}, which begins before that "
                     "position in the source's file of that name"
@@ -188,13 +192,15 @@ class StoredPartChecker:
         """
         resume = self._resume
         if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
-            raise self.differs(
+            raise self.build_file_mismatch_error(
                 f"the binlog files differ: at the source, position {resume.position} of "
                 f"{resume.file_name} lies inside a transaction, but the relay's last transaction "
                 "ends there"
             )
 
-    def compare(self, starts: IndexArray, ends: IndexArray, crc_of: Callable[[int], int]) -> None:
+    def verify_last_transaction(
+        self, starts: IndexArray, ends: IndexArray, crc_of: Callable[[int], int]
+    ) -> None:
         """After a reconnect, verify that the source still has the relay's last stored transaction,
         by comparing the positions and CRCs of its first and last events.
 

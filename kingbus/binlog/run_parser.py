@@ -10,13 +10,13 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.binlog.batch import Run
-from kingbus.binlog.batch_cutter import BatchCutter
+from kingbus.binlog.batch import GtidRange
+from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, IndexArray
 from kingbus.binlog.checksum import all_have_valid_crc, has_valid_crc
 from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceError
 from kingbus.binlog.event_types import EventType, event_type_name
-from kingbus.binlog.file_tracker import FileTracker
+from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.packet_layout import (
     PACKET_EVENT_OFFSET,
     PACKET_EVENT_SIZE_OFFSET,
@@ -39,12 +39,14 @@ _TYPES_AFTER_SKIPPED_GROUP: Final = frozenset(
 """The event types that can directly follow transactions (event groups) that MariaDB has skipped."""
 
 
-class RunParser:
+class BulkEventParser:
     """Parses many consecutive events at once, and adds them to the batch that becomes the next Raft
     log entry.
     """
 
-    def __init__(self, state: StreamState, batches: BatchCutter, files: FileTracker) -> None:
+    def __init__(
+        self, state: StreamState, batches: EventBatchAssembler, files: SourceFileTracker
+    ) -> None:
         self._state = state
         self._batches = batches
         self._files = files
@@ -182,20 +184,20 @@ class RunParser:
         starts = ends - sizes
         count = int(np.searchsorted(starts, state.held_end))
         types = state.buffer.bytes8[offsets[:count] + PACKET_TYPE_OFFSET]
-        gtids: list[Run] = []
+        gtids: list[GtidRange] = []
         if not state.resume.by_position:
             at = np.flatnonzero(CLASS_OF_TYPE[types] == EventClass.GTID)
             _, gtids = state.reader.gtids(
                 offsets[at] + PACKET_EVENT_OFFSET, stops[at], types[at], allow_anonymous=False
             )
         state.held.check_events_are_stored(types, starts[:count], ends[:count], gtids)
-        state.held.compare(
+        state.held.verify_last_transaction(
             starts[:count],
             ends[:count],
             lambda event: self._event_crc(int(offsets[event]), int(stops[event])),
         )
         state.cursor = int(ends[count - 1])
-        self._batches.drop(int(stops[count - 1]))
+        self._batches.discard_packet(int(stops[count - 1]))
         return count
 
     def _event_crc(self, at: int, stop: int) -> int:
@@ -227,7 +229,7 @@ class RunParser:
         codes[gtids] = state.reader.classify_gtid_events(
             offsets[gtids] + PACKET_EVENT_OFFSET, types[gtids]
         )
-        state.transactions.check_lengths_consistent(lengths, place=state.place())
+        state.transactions.check_lengths_consistent(lengths, place=state.describe_position())
         if not state.transactions.has_lengths:
             queries = np.flatnonzero(types == EventType.QUERY)
             codes[queries] = state.reader.classify_query_events(
@@ -237,11 +239,11 @@ class RunParser:
             codes, ends, lengths, position=state.cursor, file=state.file
         )
         if len(split.starts) != len(gtids):
-            runs = [Run(uuid=b"", tag="", first=1, last=len(split.starts))]
+            runs = [GtidRange(uuid=b"", tag="", first=1, last=len(split.starts))]
         # All checks are done. The code below changes the stream's state, and raises no errors.
         if (at := types.tobytes().rfind(EventType.INCIDENT)) >= 0:
             state.incident = f"{state.file}:{ends[at]}"
-        self._batches.begin()
+        self._batches.begin_batch_if_empty()
         builder, first_packet, first_event = (
             self._batches.builder,
             self._batches.builder.packets,
@@ -262,9 +264,9 @@ class RunParser:
         state.cursor = int(ends[-1])
         self._record_event_times(offsets, split.visible)
         if split.visible is None:
-            self._batches.mark_visible()
+            self._batches.mark_transaction_boundary()
         elif split.visible:
-            builder.mark_visible(
+            builder.mark_transaction_boundary(
                 packets=first_packet + split.visible,
                 byte_count=int(offsets[split.visible]) - buffer.base,
                 events=first_event + split.visible,

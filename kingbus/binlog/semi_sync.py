@@ -39,7 +39,7 @@ _MAGIC_BYTE_OFFSET: Final = PACKET_HEADER_BYTES + 1  # The semi-sync magic byte 
 _NEEDS_ACK_OFFSET: Final = _MAGIC_BYTE_OFFSET + 1
 # This is the offset of the size field in the event's own header.
 _EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + SEMI_SYNC_HEADER_BYTES + 9
-_LARGE_AVERAGE_BYTES: Final = 16 << 10
+_SLICE_COPY_AVERAGE_BYTES_MIN: Final = 16 << 10
 """From this average packet size on, semi-sync headers are removed by copying the bytes between them
 slice by slice. For smaller packets, a single numpy copy with a mask is faster.
 """
@@ -58,27 +58,29 @@ def build_ack_packet(file_name: str, position: int) -> bytes:
     return _ACK_PACKET_STRUCT.pack(length, SEMI_SYNC_MAGIC, position) + name
 
 
-class PlainStream(Protocol):
+class StrippedPacketSink(Protocol):
     """The consumer of the source's packets after their semi-sync headers have been removed.
-    `ingest.IngestStream` implements this interface.
+    `ingest.BinlogStreamParser` implements this interface.
     """
 
-    def free(self) -> memoryview: ...
-    def wrote(self, count: int) -> None: ...
+    def get_write_buffer(self) -> memoryview: ...
+    def commit_written_bytes(self, count: int) -> None: ...
     def receive(self, data: memoryview | bytearray | bytes) -> None: ...
-    def fail(self, error: SourceError) -> None: ...
+    def abort_with_error(self, error: SourceError) -> None: ...
 
 
 class SemiSyncStream:
     """Removes the two-byte semi-sync header from each event that the source sends, and forwards the
     packets to the binlog parser.
 
-    The caller reads the socket into the memory from `free`, and then calls `wrote`. If the first
-    packet has no semi-sync header, the source does not use semi-sync, and all bytes are forwarded
-    unchanged.
+    The caller reads the socket into the memory from `get_write_buffer`, and then calls
+    `commit_written_bytes`. If the first packet has no semi-sync header, the source does not use
+    semi-sync, and all bytes are forwarded unchanged.
     """
 
-    def __init__(self, plain: PlainStream, *, packet_length_max: int = PACKET_LENGTH_MAX) -> None:
+    def __init__(
+        self, plain: StrippedPacketSink, *, packet_length_max: int = PACKET_LENGTH_MAX
+    ) -> None:
         """Set up the removal of semi-sync headers. `plain` is the parser that receives the
         resulting packets. Only tests lower `packet_length_max`, to get multi-packet events below 16
         MiB.
@@ -109,16 +111,20 @@ class SemiSyncStream:
         # This is true if the large packet being passed on is the last packet of its event.
         self._is_last = False
 
-    def free(self) -> memoryview:
-        """Return free memory to read the socket into. Call `wrote` afterwards."""
-        return self._plain.free() if self.is_active is False else self._buffer.free()
+    def get_write_buffer(self) -> memoryview:
+        """Return free memory to read the socket into. Call `commit_written_bytes` afterwards."""
+        return (
+            self._plain.get_write_buffer()
+            if self.is_active is False
+            else self._buffer.get_write_buffer()
+        )
 
-    def wrote(self, count: int) -> None:
-        """Process `count` bytes that were read into the memory from `free`."""
+    def commit_written_bytes(self, count: int) -> None:
+        """Process `count` bytes that were read into the memory from `get_write_buffer`."""
         if self.is_active is False:
-            self._plain.wrote(count)
+            self._plain.commit_written_bytes(count)
             return
-        self._buffer.wrote(count)
+        self._buffer.commit_written_bytes(count)
         if self.is_active is None and not self._detect_semi_sync():
             return
         if not self.is_active:
@@ -127,7 +133,7 @@ class SemiSyncStream:
         try:
             self._strip_semi_sync_headers()
         except MalformedStreamError as error:
-            self._plain.fail(error)
+            self._plain.abort_with_error(error)
             self._buffer.base = self._buffer.end
             self._large, self._left = None, 0
 
@@ -169,7 +175,7 @@ class SemiSyncStream:
         if self._left and not self._continue_packet():
             return
         buffer = self._buffer
-        offsets, stop = buffer.walk(buffer.base, buffer.end)
+        offsets, stop = buffer.find_complete_packets(buffer.base, buffer.end)
         if len(offsets):
             self._convert_packets(offsets, stop)
             buffer.base = stop
@@ -184,12 +190,12 @@ class SemiSyncStream:
         for at in full.tolist():
             if at < first:
                 continue
-            self._run(offsets[first:at], int(offsets[at]))
+            self._strip_single_packet_events(offsets[first:at], int(offsets[at]))
             first = self._convert_large_event(offsets, lengths, at)
         if first < len(offsets):
-            self._run(offsets[first:], stop)
+            self._strip_single_packet_events(offsets[first:], stop)
 
-    def _run(self, offsets: IndexArray, stop: int) -> None:
+    def _strip_single_packet_events(self, offsets: IndexArray, stop: int) -> None:
         """Remove the semi-sync headers from packets that each hold one whole event, and forward the
         packets. `offsets` are their starts in the buffer, and `stop` is the end of the last packet.
         """
@@ -206,7 +212,7 @@ class SemiSyncStream:
         wrong |= bytes8[offsets + 3] != numbers
         if wrong.any():
             at = int(wrong.argmax())
-            self._run(offsets[:at], int(offsets[at]))
+            self._strip_single_packet_events(offsets[:at], int(offsets[at]))
             self._raise_malformed_packet(int(offsets[at]), int(numbers[at]))
         self.next_number = (int(numbers[-1]) + 1) & 0xFF
         if len(requests):
@@ -214,7 +220,7 @@ class SemiSyncStream:
             self._record_ack_requests(len(requests))
         self._write_headers(offsets, lengths - SEMI_SYNC_HEADER_BYTES * marked)
         first = int(offsets[0])
-        if stop - first >= _LARGE_AVERAGE_BYTES * len(offsets):
+        if stop - first >= _SLICE_COPY_AVERAGE_BYTES_MIN * len(offsets):
             for mark in (offsets[marked] + _MAGIC_BYTE_OFFSET).tolist():
                 self._plain.receive(self._buffer.view[first:mark])
                 first = mark + SEMI_SYNC_HEADER_BYTES

@@ -15,8 +15,8 @@ from struct import Struct, pack
 from typing import Final
 
 from kingbus.binlog import mariadb
-from kingbus.binlog.batch import Run
-from kingbus.binlog.batch_cutter import BatchCutter, IngestedBatch
+from kingbus.binlog.batch import GtidRange
+from kingbus.binlog.batch_cutter import EventBatchAssembler, IngestedBatch
 from kingbus.binlog.boundary import CLASS_OF_TYPE, QUERY_PREFIX_BYTES, EventClass, classify_query
 from kingbus.binlog.checksum import CRC32_RESIDUE
 from kingbus.binlog.errors import MalformedEventError
@@ -26,9 +26,9 @@ from kingbus.binlog.events import (
     GTID_TIMESTAMP_BYTES,
     GTID_TIMESTAMP_OFFSET,
     GTID_UUID_OFFSET,
-    QUERY_POST_HEADER,
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
+    QUERY_STATUS_VARS_OFFSET,
     Gtid,
 )
 from kingbus.binlog.gtid import GTID_NUMBER_MAX
@@ -80,12 +80,12 @@ _SINGLE_STATEMENT_FLAGS: Final = mariadb.FLAG_STANDALONE | mariadb.FLAG_COMPLETE
 
 
 @dataclass(slots=True, kw_only=True)
-class SteadyBatch(IngestedBatch):
+class FastPathBatch(IngestedBatch):
     """The result of the fast parser for small transactions: the complete transactions at the start
     of the received bytes, ready to become one Raft log entry.
     """
 
-    used: int
+    consumed_bytes: int
     """The number of input bytes that the parser consumed for these complete transactions. The
     remaining bytes begin the next transaction, and must be passed in again.
     """
@@ -93,20 +93,22 @@ class SteadyBatch(IngestedBatch):
     """Whether the source has asked for an acknowledgement."""
 
 
-INCOMPLETE_TRANSACTION: Final = SteadyBatch(
-    meta=EventBatch(), packets=b"", events=0, used=0, is_awaited=False
+INCOMPLETE_TRANSACTION: Final = FastPathBatch(
+    meta=EventBatch(), packets=b"", events=0, consumed_bytes=0, is_awaited=False
 )
 """The result of the fast parser if the received bytes are valid so far, but do not yet contain one
 complete transaction. The caller should read more bytes and try again.
 """
 
 
-class SteadyParser:
+class FastPathParser:
     """Parses a few small transactions in one Python loop, for low latency while the relay is caught
     up with the source. Unusual input is left to the general numpy parser.
     """
 
-    def __init__(self, state: StreamState, batches: BatchCutter, *, batch_bytes: int) -> None:
+    def __init__(
+        self, state: StreamState, batches: EventBatchAssembler, *, batch_bytes: int
+    ) -> None:
         self._state = state
         self._batches = batches
         self._bytes_max = min(FAST_PATH_BYTES_MAX, batch_bytes)
@@ -129,15 +131,15 @@ class SteadyParser:
             and (semi_sync is None or semi_sync.is_between_events())
         )
 
-    def parse_steady(
+    def parse_small_transactions(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
-    ) -> SteadyBatch | None:
+    ) -> FastPathBatch | None:
         """Parse the complete transactions at the start of `data`, and return them as one batch for
         the Raft log.
 
         Return `INCOMPLETE_TRANSACTION` if no transaction is complete yet. Return None, and change
-        nothing, if the general parser must handle the data. `IngestStream.take_steady` describes
-        the arguments.
+        nothing, if the general parser must handle the data. `BinlogStreamParser.parse_on_fast_path`
+        describes the arguments.
         """
         state, stop = self._state, len(data)
         marked = semi_sync if semi_sync is not None and semi_sync.is_active else None
@@ -164,7 +166,7 @@ class SteadyParser:
         offsets: list[int] = []
         starts: list[int] = []
         first_event = uuid = b""
-        runs: list[Run] = []
+        runs: list[GtidRange] = []
         whole = None
         end, tag = state.cursor, ""
         at = stored = events = transactions = asked = first_time = last_time = 0
@@ -268,7 +270,7 @@ class SteadyParser:
                 if run and run.last + 1 == gtid and run.uuid == uuid and run.tag == tag:
                     run.last = gtid
                 else:
-                    runs += (Run(uuid=uuid, tag=tag, first=gtid, last=gtid),)
+                    runs += (GtidRange(uuid=uuid, tag=tag, first=gtid, last=gtid),)
                 whole = (
                     (at, stored, events, came, asked, first_time, last_time),
                     (start, end, first_event, event),
@@ -304,14 +306,14 @@ class SteadyParser:
         state.sequence = (number + events) & 0xFF
         state.cursor = end
         state.open_transaction_bytes = 0
-        self._batches.number(meta, stored, events)
+        self._batches.stamp_batch_metadata(meta, stored, events)
         if marked is not None:
             marked.advance_past_fast_path(came, events, asked)
-        return SteadyBatch(
+        return FastPathBatch(
             meta=meta,
             packets=data[:at] if marked is None else bytes(packets[:stored]),
             events=events,
-            used=at,
+            consumed_bytes=at,
             is_awaited=asked > 0,
         )
 
@@ -330,9 +332,9 @@ def _read_transaction_length(event: bytes, stop: int) -> int:
 
 def _classify_query_event(event: bytes, stop: int) -> int:
     """Return the class of a QUERY event by its statement, or 0 if the event is malformed."""
-    if stop <= QUERY_POST_HEADER:
+    if stop <= QUERY_STATUS_VARS_OFFSET:
         return 0
-    at = QUERY_POST_HEADER + 1 + event[QUERY_SCHEMA_LENGTH_OFFSET]
+    at = QUERY_STATUS_VARS_OFFSET + 1 + event[QUERY_SCHEMA_LENGTH_OFFSET]
     at += event[QUERY_STATUS_LENGTH_OFFSET] | event[QUERY_STATUS_LENGTH_OFFSET + 1] << 8
     if at > stop:
         return 0

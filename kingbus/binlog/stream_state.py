@@ -12,12 +12,12 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.large_event import LargeEvent
 from kingbus.binlog.mariadb_domains import DomainTracker
 from kingbus.binlog.receive_buffer import ReceiveBuffer
-from kingbus.binlog.resume import ResumePoint, StoredPartChecker
+from kingbus.binlog.resume import ResentEventChecker, ResumePoint
 from kingbus.binlog.transactions import TransactionTracker
 
 
 class StreamState:
-    """The parser's position and state in a source's stream. `IngestStream` documents the
+    """The parser's position and state in a source's stream. `BinlogStreamParser` documents the
     options.
     """
 
@@ -37,7 +37,7 @@ class StreamState:
         self.packet_length_max = packet_length_max
         self.is_numbered = is_numbered
         self.reader = EventReader(buffer, crc_bytes=CRC_BYTES if first_rotate_has_crc else 0)
-        self.held = StoredPartChecker(resume)
+        self.held = ResentEventChecker(resume)
         self.domains = DomainTracker(resume)
         self.transactions = TransactionTracker(
             resume.executed, self.domains, gtid_mode=resume.gtid_mode
@@ -71,7 +71,7 @@ class StreamState:
         self.incident = ""
         """`FILE:POSITION` of the end of the last INCIDENT event that was stored."""
 
-    def place(self) -> str:
+    def describe_position(self) -> str:
         """Describe the stream's current file and position, for error messages."""
         return f"in {self.file or 'the first event'} at position {self.cursor}"
 
@@ -81,7 +81,8 @@ class StreamState:
         """
         if self.verify_checksums and self.reader.crc_bytes and not has_valid_crc(event):
             raise ChecksumMismatchError(
-                f"the checksum of a {event_type_name(type_)} event is wrong, {self.place()}"
+                f"the checksum of a {event_type_name(type_)} event "
+                f"is wrong, {self.describe_position()}"
             )
 
     def stored_crc_of_event(self, stop: int) -> int:

@@ -15,7 +15,7 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 ROW_EVENT_BODY_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
 """Where a TABLE_MAP or row event continues after the table's number and the flags."""
 
-UNPACKED_BYTES_MAX: Final = 32 << 20
+DECOMPRESSED_BYTES_MAX: Final = 32 << 20
 """The maximum decompressed size of one compressed MariaDB event that a search, such as `kingbus
 binlog find`, examines.
 """
@@ -41,8 +41,8 @@ class TableMap(NamedTuple):
     name: bytes
     types: bytes
     """The type of each column, one byte per column."""
-    types_at: int
-    metadata_at: int
+    column_types_offset: int
+    column_metadata_offset: int
     metadata_end: int
     """The offset after the columns' metadata, where the NULL bits and the optional metadata begin.
     A truncated event may end earlier.
@@ -52,14 +52,14 @@ class TableMap(NamedTuple):
     def decode(cls, event: bytes) -> "TableMap":
         """Decode a TABLE_MAP event up to its columns' metadata. Raises MalformedEventError."""
         schema, name, at = read_schema_and_table(event)
-        count, types_at = packed(event, at)
-        size, metadata_at = packed(event, types_at + count)
+        count, types_at = read_lenenc_int(event, at)
+        size, metadata_at = read_lenenc_int(event, types_at + count)
         types = event[types_at : types_at + count]
         return cls(event, schema, name, types, types_at, metadata_at, metadata_at + size)
 
     def columns(self) -> Iterator[tuple[int, int]]:
         """Yield the type of each column, with its metadata as a little-endian number."""
-        at = self.metadata_at
+        at = self.column_metadata_offset
         for type_ in self.types:
             end = at + COLUMN_METADATA_BYTES.get(type_, 0)
             yield type_, int.from_bytes(self.event[at:end], "little")
@@ -81,7 +81,7 @@ def read_schema_and_table(event: BytesLike) -> tuple[bytes, bytes, int]:
     return bytes(schema), bytes(name), name_end + 1
 
 
-def packed(data: BytesLike, at: int) -> tuple[int, int]:
+def read_lenenc_int(data: BytesLike, at: int) -> tuple[int, int]:
     """Read a length-encoded integer, and return it with the offset after it.
 
     Raises MalformedEventError if `at` is past the end of the data.

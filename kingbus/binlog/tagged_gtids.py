@@ -44,7 +44,7 @@ class TaggedGtids:
     tags: Uint64Array
     tag_lengths: IndexArray
     numbers: Uint64Array
-    lengths: Uint64Array
+    transaction_lengths: Uint64Array
 
 
 class _FieldReader:
@@ -58,7 +58,7 @@ class _FieldReader:
         self._words = buffer.unaligned_int_view("<u8")
         self._last = len(self._words) - 2
 
-    def unsigned(self) -> Uint64Array:
+    def read_unsigned_varints(self) -> Uint64Array:
         at = np.minimum(self.at, self._last)
         first = self._bytes8[at]
         more = _VARINT_EXTRA_BYTES[first]
@@ -69,7 +69,7 @@ class _FieldReader:
     def uuids(self) -> Uint64Array:
         each = np.empty((len(self.at), 16), dtype=np.uint8)
         for place in range(16):
-            each[:, place] = self.unsigned().astype(np.uint8)
+            each[:, place] = self.read_unsigned_varints().astype(np.uint8)
         return each.view("<u8")
 
     def tags(self, lengths: IndexArray) -> Uint64Array:
@@ -89,10 +89,10 @@ def decode_tagged_gtids(
     `stops` are the offsets at which the events end, without their checksums.
     """
     reader = _FieldReader(buffer, places + HEADER_BYTES)
-    if (reader.unsigned() != 1).any():
+    if (reader.read_unsigned_varints() != 1).any():
         return None
-    reader.unsigned()  # Skip the size of the event body.
-    reader.unsigned()  # Skip the id of the last field that readers must understand.
+    reader.read_unsigned_varints()  # Skip the size of the event body.
+    reader.read_unsigned_varints()  # Skip the id of the last field that readers must understand.
     count = len(places)
     uuids, tags = (
         np.zeros((0, 2), dtype=np.uint64),
@@ -103,24 +103,24 @@ def decode_tagged_gtids(
     for _ in range(_EVENT_FIELDS_MAX):
         if (reader.at >= stops).all():
             break
-        fields = reader.unsigned()
+        fields = reader.read_unsigned_varints()
         field = int(fields[0])
         if (fields != field).any() or (reader.at > stops).any():
             return None
         if field == 1:
             uuids = reader.uuids()
         elif field == 2:
-            numbers = reader.unsigned()
+            numbers = reader.read_unsigned_varints()
         elif field == 3:
-            said = reader.unsigned()
+            said = reader.read_unsigned_varints()
             if (said > TAG_LENGTH_MAX).any():
                 return None
             tag_lengths = said.astype(np.int64)
             tags = reader.tags(tag_lengths)
         elif field == 8:
-            lengths = reader.unsigned()
+            lengths = reader.read_unsigned_varints()
         elif field <= 7:
-            reader.unsigned()
+            reader.read_unsigned_varints()
         else:
             break
         if (reader.at > stops).any():
@@ -132,5 +132,9 @@ def decode_tagged_gtids(
     if not ((numbers > 0) & (numbers <= GTID_NUMBER_MAX)).all():
         return None
     return TaggedGtids(
-        uuids=uuids, tags=tags, tag_lengths=tag_lengths, numbers=numbers, lengths=lengths
+        uuids=uuids,
+        tags=tags,
+        tag_lengths=tag_lengths,
+        numbers=numbers,
+        transaction_lengths=lengths,
     )

@@ -12,7 +12,7 @@ from itertools import pairwise
 import numpy as np
 
 from kingbus.binlog import boundary
-from kingbus.binlog.batch import BatchBuilder, Run
+from kingbus.binlog.batch import BatchBuilder, GtidRange
 from kingbus.binlog.boundary import (
     EventCodeArray,
     IndexArray,
@@ -59,14 +59,14 @@ class TransactionTracker:
         self.open: OpenTransaction | None = None
         self._open_start = _TransactionStart(position=0, crc=0)
         # This is the GTID of the open transaction, if that began in an earlier batch of events.
-        self._open_run: Run | None = None
+        self._open_run: GtidRange | None = None
         self.has_lengths: bool | None = None
         """Whether the GTID events of the current binlog file contain transaction lengths, as from
         MySQL 8.0.2 on. None until the file's first GTID event has been read.
         """
 
     @property
-    def open_position(self) -> int:
+    def open_transaction_start(self) -> int:
         """The file position at which the open transaction starts."""
         return self._open_start.position
 
@@ -103,11 +103,11 @@ class TransactionTracker:
         """
         try:
             if self.has_lengths:
-                return boundary.split_by_length(
+                return boundary.split_transactions_by_length(
                     codes, ends, lengths, position=position, carried=self.open
                 )
             if self._gtid_mode:
-                return boundary.split_by_rules(codes, carried=self.open)
+                return boundary.split_transactions_by_rules(codes, carried=self.open)
             return boundary.split_event_by_event(codes, carried=self.open)
         except OutsideTransactionError as error:
             begin = int(ends[error.event - 1]) if error.event else position
@@ -128,7 +128,7 @@ class TransactionTracker:
         self,
         builder: BatchBuilder,
         split: TransactionBoundaries,
-        runs: list[Run],
+        runs: list[GtidRange],
         ends: IndexArray,
         *,
         first_packet: int,
@@ -139,9 +139,9 @@ class TransactionTracker:
         and remember the transaction that remains open. Each event must fill exactly one packet.
         """
         start, final = self._open_start, -1
-        if split.carried_stop >= 0:
+        if split.earlier_transaction_stop >= 0:
             builder.close_open_transaction()
-            final = split.carried_stop - 1
+            final = split.earlier_transaction_stop - 1
         if len(split.starts):
             builder.add_transactions(split.starts + first_packet, runs)
         closed = len(split.stops)
@@ -176,7 +176,7 @@ class TransactionTracker:
             # A large event can start a transaction only in a stream without GTID events.
             self.open = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)
             self._open_start = _TransactionStart(position=position, crc=0)
-            run = Run(uuid=b"", tag="", first=1, last=1)
+            run = GtidRange(uuid=b"", tag="", first=1, last=1)
             builder.add_transactions(np.array([builder.packets]), [run])
         return split
 
@@ -186,7 +186,7 @@ class TransactionTracker:
         """Record that a multi-packet event is complete."""
         if len(split.starts):
             self._open_start.crc = crc
-        if len(split.stops) or split.carried_stop >= 0:
+        if len(split.stops) or split.earlier_transaction_stop >= 0:
             builder.close_open_transaction()
             builder.last_transaction = _build_last_transaction(self._open_start, end, crc)
         self.open = split.open
@@ -207,7 +207,7 @@ class TransactionTracker:
         for run in ended:
             if not run.uuid:
                 continue
-            if self._executed.overlaps_run(run.uuid, run.tag, run.first, run.last):
+            if self._executed.overlaps_range(run.uuid, run.tag, run.first, run.last):
                 raise InconsistentTransactionError(
                     "the source sends a transaction again that the relay already has: "
                     f"{format_gtid(run.uuid, run.tag, run.first)} or a later one up to number "
@@ -216,7 +216,7 @@ class TransactionTracker:
             self._executed.add(run.uuid, run.tag, run.first, run.last)
         return falls
 
-    def try_add_to_executed(self, runs: list[Run], *, is_mariadb: bool) -> bool:
+    def try_add_to_executed(self, runs: list[GtidRange], *, is_mariadb: bool) -> bool:
         """Add complete transactions to the executed GTID set, for the fast parser of small
         transactions.
 
@@ -231,11 +231,11 @@ class TransactionTracker:
         ):
             return True
         for run in runs:
-            if run.uuid and executed.overlaps_run(run.uuid, run.tag, run.first, run.last):
+            if run.uuid and executed.overlaps_range(run.uuid, run.tag, run.first, run.last):
                 return False
         if not is_alone and _has_duplicate_gtids(runs):
             return False
-        if is_mariadb and not self._domains.take_steady(runs):
+        if is_mariadb and not self._domains.record_if_ascending(runs):
             return False
         for run in runs:
             if run.uuid:
@@ -243,7 +243,7 @@ class TransactionTracker:
         return True
 
 
-def _has_duplicate_gtids(runs: list[Run]) -> bool:
+def _has_duplicate_gtids(runs: list[GtidRange]) -> bool:
     """Return whether any two of these GTID ranges overlap. Anonymous transactions are ignored."""
     ordered = sorted([(run.uuid, run.tag, run.first, run.last) for run in runs if run.uuid])
     return any(one[:2] == two[:2] and one[3] >= two[2] for one, two in pairwise(ordered))

@@ -5,8 +5,13 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
 from kingbus.cli.common.output import show_json, show_table
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
@@ -26,18 +31,18 @@ def audit(
         int,
         typer.Option(
             "--limit",
-            parser=option_values.count,
+            parser=option_values.parse_positive_count,
             help="Show this many of the newest audit log entries.",
         ),
     ] = 50,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show the audit log: who changed what and from where, and what was refused. The newest line is
     last.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         lines = api.get_audit(limit=limit)
     if as_json:
         show_json(lines)

@@ -6,10 +6,15 @@ from typing import Annotated
 import typer
 
 from kingbus.api_types import BackupData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import complain, confirm, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 
 backup_group = typer.Typer(
     name="backup", help="Backups for which the archive keeps files.", no_args_is_help=True
@@ -44,9 +49,9 @@ def note(
             help="Read the GTID set from this backup (directory, dump or its info file).",
         ),
     ] = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Register a backup, so that the archive keeps all files needed to roll it forward. A backup
     with the same name is replaced.
@@ -54,12 +59,12 @@ def note(
     if bool(gtids) == (backup is not None):
         raise UsageError("give one of --gtids and --backup")
     gtids = gtids or _read_backup_gtids(backup)
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         backups = api.post_backups({"name": name, "gtids": gtids})
     _print_backups(backups, as_json=as_json)
-    confirm(f"noted backup {name}", as_json=as_json)
+    report_change(f"noted backup {name}", as_json=as_json)
     for warning in filter(None, (each.get("warning") for each in backups)):
-        complain(f"warning: {warning}")
+        print_stderr(f"warning: {warning}")
 
 
 def _read_backup_gtids(backup: Path | None) -> str:
@@ -67,24 +72,28 @@ def _read_backup_gtids(backup: Path | None) -> str:
 
     assert backup is not None
     state = read_backup(backup)
-    if state.doubt:
-        complain(f"kingbus: warning: {state.doubt}")
+    if state.warning:
+        print_stderr(f"kingbus: warning: {state.warning}")
     if state.gtids is None:
-        raise UsageError(f"{backup} has no GTIDs, only {state.file}:{state.position}: use --gtids")
+        raise UsageError(
+            f"{backup} has no GTIDs, only {state.binlog_file}:{state.position}: use --gtids"
+        )
     return str(state.gtids)
 
 
 @backup_group.command("list")
 def list_backups(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the registered backups."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         backups = api.get_backups()
         _print_backups(backups, as_json=as_json)
         archive = None if all(each["complete"] for each in backups) else api.get_archive()
     if archive is not None and archive["error"]:
-        complain(
+        print_stderr(
             "kingbus: a backup shown as incomplete may still have its binlog files in the "
             f"archive, which reports an error: {archive['error']}"
         )
@@ -93,11 +102,13 @@ def list_backups(
 @backup_group.command()
 def forget(
     name: BackupNameArgument,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Forget a backup, so that the archive keeps no files for it."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_backups(api.delete_backups({"name": name}), as_json=as_json)
-    confirm(f"forgot backup {name}; the archive no longer keeps files for it", as_json=as_json)
+    report_change(
+        f"forgot backup {name}; the archive no longer keeps files for it", as_json=as_json
+    )

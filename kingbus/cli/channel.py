@@ -5,9 +5,14 @@ from typing import Annotated
 import typer
 
 from kingbus.api_types import ChannelData
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import confirm, say, show_json, show_table
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
 channel_group = typer.Typer(
     name="channel",
@@ -37,24 +42,26 @@ def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
 @channel_group.command()
 def add(
     name: ChannelNameArgument,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Add a channel. Afterwards, run `source set --channel` and, on each node, `server start
     --channel`.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         show_channels(api.post_channels({"name": name}), as_json=as_json)
-    confirm(f"added channel {name}", as_json=as_json)
+    report_change(f"added channel {name}", as_json=as_json)
 
 
 @channel_group.command("list")
 def list_channels(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the channels. The default channel has no name."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         show_channels(api.get_channels(), as_json=as_json)
 
 
@@ -68,13 +75,15 @@ def bind(
             help="The replication channel to limit the user to (default: remove the limit).",
         ),
     ] = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Limit a user to one channel. The limit also applies on the default channel's port."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_channels_users({"user": user, "name": channel})
-    say(f"{user} is limited to channel {channel}" if channel else f"{user} may use every channel")
+    print_stdout(
+        f"{user} is limited to channel {channel}" if channel else f"{user} may use every channel"
+    )
 
 
 @channel_group.command()
@@ -87,10 +96,10 @@ def remove(
             help="Remove the channel even if replicas are attached; their replication stops.",
         ),
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Remove a channel with its source, files, listeners and bound users, on all members."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.delete_channels({"name": name, "force": True} if force else {"name": name})
-    say(f"removed channel {name}")
+    print_stdout(f"removed channel {name}")

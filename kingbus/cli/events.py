@@ -10,9 +10,14 @@ import typer
 
 from kingbus.api_types import JournalData
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -22,14 +27,17 @@ FOLLOW_POLL_SECONDS = 1.0
 
 def events(
     limit: Annotated[
-        int, typer.Option("--limit", parser=option_values.count, help="Number of newest events.")
+        int,
+        typer.Option(
+            "--limit", parser=option_values.parse_positive_count, help="Number of newest events."
+        ),
     ] = 50,
     follow: Annotated[
         bool, typer.Option("--follow", help="Keep printing new events, until Ctrl-C.")
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show what happened: leaders, members, sources, failovers, replicas, purges and warnings.
 
@@ -37,7 +45,7 @@ def events(
 
     With --json and --follow, each event is a JSON object on its own line.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         found = api.get_events(limit=limit)
         if not follow:
             if as_json:
@@ -57,7 +65,7 @@ def _follow_new_events(api: "AdminClient", found: Sequence[JournalData], *, as_j
     while True:
         if as_json:
             for each in found:
-                say(json.dumps(each))
+                print_stdout(json.dumps(each))
         else:
             _print_events(found)
         last = max([last, *(each["id"] for each in found)])
@@ -78,7 +86,7 @@ def _fetch_new_events(api: "AdminClient", last: int, problem: str) -> tuple[list
         if error.status:
             raise
         if str(error) != problem:
-            complain(f"kingbus: {error.explain()}")
+            print_stderr(f"kingbus: {error.explain()}")
         return [], str(error)
 
 
@@ -86,4 +94,4 @@ def _print_events(found: Sequence[JournalData]) -> None:
     for each in found:
         end = " (over)" if each["state"] == "over" else ""
         text = each["text"].removeprefix(f"{each['kind']} ")
-        say(f"{each['time']}  {each['kind']:<8}{text}{end}")
+        print_stdout(f"{each['time']}  {each['kind']:<8}{text}{end}")

@@ -7,10 +7,16 @@ from typing import Annotated
 import typer
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
 from kingbus.cli.instance_verify import verify
 from kingbus.cli.source.logins import address_of
@@ -37,20 +43,20 @@ _INSTANCE_TABLE_COLUMNS = {
 @instance_group.command("list")
 def list_instances(
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the recorded servers, including dead servers, and show whether a guard could promote
     each of them now.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         rows = api.get_instances(channel=channel)
     if as_json:
         show_json(rows)
         return
     show_table(rows, _INSTANCE_TABLE_COLUMNS)
-    say(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
+    print_stdout(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
 
 
 instance_group.command()(add)
@@ -81,21 +87,21 @@ def set_instance(
         ),
     ] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Change how guards treat a recorded server. The server itself is not changed."""
     address = str(address_of("HOST:PORT", server))
     if priority is None and not approve:
         raise UsageError("give --priority, --approve or both")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         try:
             if approve:
                 api.put_instances_approval({"address": address}, channel=channel)
-                say(f"failover guards may log in at {address} from now on")
+                print_stdout(f"failover guards may log in at {address} from now on")
             if priority is not None:
                 api.put_instances({"address": address, "priority": priority}, channel=channel)
-                say(f"{address} has the priority {priority}")
+                print_stdout(f"{address} has the priority {priority}")
         except AdminApiError as error:
             # Recognize a member of version 0.4.0, which refuses the `priority` field as unknown.
             if error.status != HTTPStatus.BAD_REQUEST or "priority" not in str(error):
@@ -112,11 +118,11 @@ def remove(
         str, typer.Argument(metavar="HOST:PORT", help="A recorded server other than the source.")
     ],
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Remove a server from the cluster's records. Its data and its replication are not changed."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         rows = api.get_instances(channel=channel, compare=False)
         api.delete_instances({"address": server}, channel=channel)
         for row in rows:
@@ -125,4 +131,4 @@ def remove(
                 # attached or never was, which is harmless.
                 with suppress(AdminApiError):
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
-    say(f"removed {server} from the instances (the cluster's list of database servers)")
+    print_stdout(f"removed {server} from the instances (the cluster's list of database servers)")

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.cli.common.any_member import AnyMember
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.source.logins import (
     AdminUserOption,
-    Listeners,
+    RelayListenersOption,
     ReplicaUser,
     TargetPasswordFile,
     account_of,
@@ -49,10 +49,10 @@ def add(
     ] = False,
     relay_ca: _RelayCaOption = "",
     replica_user: ReplicaUser = "",
-    listener: Listeners = None,
+    listener: RelayListenersOption = None,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Make a server that has the source's data a read-only replica of the relay, and record it.
@@ -60,15 +60,17 @@ def add(
     A replica keeps its delay, its filters and its other sources. If the command refuses, the server
     keeps working as before.
     """
-    from kingbus.procedures.adoption.runner import Adoption
+    from kingbus.procedures.adoption.runner import InstanceAddRun
     from kingbus.procedures.readiness.notes import server_warnings
 
     options = _build_rejoin_options(
         server, user, relay_ca, replica_user, listener, target_password_file, channel
     )
     with working(channel) as stack:
-        member = AnyMember(stack, admin, token_file)
-        work = Adoption(member, replace(options, may_promote=not no_promote), _print_and_flush)
+        member = ClusterConnection(stack, admin, token_file)
+        work = InstanceAddRun(
+            member, replace(options, may_promote=not no_promote), _print_and_flush
+        )
         work.run(is_dry=dry_run)
         if not no_promote:
             work.notes += server_warnings(member, channel, options.account, options.address)
@@ -103,20 +105,20 @@ def seed(
     no_promote: _NoPromoteOption = False,
     relay_ca: _RelayCaOption = "",
     replica_user: ReplicaUser = "",
-    listener: Listeners = None,
+    listener: RelayListenersOption = None,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Copy the data to a server, wait for its restart, and make it a replica of the relay.
 
     If the command is interrupted, run it again.
     """
-    from kingbus.procedures.adoption.runner import Adoption
+    from kingbus.procedures.adoption.runner import InstanceAddRun
     from kingbus.procedures.rejoin import rights
-    from kingbus.procedures.rejoin.runner import Rejoin, isolate
-    from kingbus.procedures.seed.runner import Seed, SeedOptions
+    from kingbus.procedures.rejoin.runner import Rejoin, fence_and_detach_server
+    from kingbus.procedures.seed.runner import SeedOptions, ServerSeeder
 
     adding = _build_rejoin_options(
         server, user, relay_ca, replica_user, listener, target_password_file, channel
@@ -127,34 +129,34 @@ def seed(
         channel=channel,
         donor=donor and str(address_of("--from", donor)),
         command=command,
-        erases=erase,
+        may_erase_tables=erase,
         may_promote=not no_promote,
-        needs=rights.REQUIRED_PRIVILEGES,
+        replication_privileges=rights.REQUIRED_PRIVILEGES,
     )
     with working(channel) as stack:
-        member = AnyMember(stack, admin, token_file)
+        member = ClusterConnection(stack, admin, token_file)
         # Create the procedure that attaches the new replica before the slow copy, because its
         # constructor fails if no replica could attach to the relay.
-        work = Rejoin(member, replace(adding, is_seeded=True), _print_and_flush)
-        copy = Seed(
+        work = Rejoin(member, replace(adding, has_fresh_copy=True), _print_and_flush)
+        copy = ServerSeeder(
             member,
             options,
             _print_and_flush,
-            isolate=partial(isolate, member, adding, _print_and_flush),
-            prove_relay=Adoption(member, adding, _print_and_flush).prove_login,
+            isolate=partial(fence_and_detach_server, member, adding, _print_and_flush),
+            prove_relay=InstanceAddRun(member, adding, _print_and_flush).check_relay_login,
         )
         try:
             copy.run()
-            work.run(judge_copy=copy.judge_copy)
+            work.run(judge_copy=copy.find_reason_copy_is_suspect)
         except KeyboardInterrupt:
-            complain(f"kingbus: {options.address} may have no data now; run the command again")
+            print_stderr(f"kingbus: {options.address} may have no data now; run the command again")
             raise
         copy.check_result()
     show_notes(work.notes + copy.notes, channel)
 
 
 def _print_and_flush(line: str) -> None:
-    say(line)
+    print_stdout(line)
     sys.stdout.flush()
 
 

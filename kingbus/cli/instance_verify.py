@@ -6,16 +6,22 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.cli.common.any_member import AnyMember
+from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.source.logins import AdminUserOption, TargetPasswordFile, account_of, address_of
 from kingbus.cli.source.roles import NonSourceServerArgument, working
 
 if TYPE_CHECKING:
-    from kingbus.procedures.verify.runner import Report
+    from kingbus.procedures.verify.runner import VerifyReport
 
 _NOT_COMPARED_NOTE = "views, stored programs, and the schemas mysql and sys are not compared"
 
@@ -41,9 +47,9 @@ def verify(
     ] = None,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Compare a server's tables and rows with the source's, while applications keep writing.
 
@@ -61,28 +67,30 @@ def verify(
         address=str(address_of("HOST:PORT", server)),
         account=account_of("--as", user, target_password_file),
         channel=channel,
-        against=against and str(address_of("--against", against)),
+        reference_address=against and str(address_of("--against", against)),
         tables=patterns,
     )
     with working(channel) as stack, progress_bar(counts_bytes=False) as bar:
-        report = Verification(AnyMember(stack, admin, token_file), options, bar).run()
+        report = Verification(ClusterConnection(stack, admin, token_file), options, bar).run()
     if as_json:
         show_json({"equal": report.is_equal, **asdict(report), "note": _NOT_COMPARED_NOTE})
     else:
         _print_verification_report(report)
     if report.error:
-        complain(f"kingbus: {report.error}")
+        print_stderr(f"kingbus: {report.error}")
     if not report.is_equal:
         raise typer.Exit(1)
 
 
-def _print_verification_report(report: "Report") -> None:
+def _print_verification_report(report: "VerifyReport") -> None:
     for each in report.tables:
         if each.verdict != "equal":
-            say(f"{each.table}: {each.verdict}" + (f" ({each.reason})" if each.reason else ""))
-            say(*(f"  the row with {key}" for key in each.keys))
+            print_stdout(
+                f"{each.table}: {each.verdict}" + (f" ({each.reason})" if each.reason else "")
+            )
+            print_stdout(*(f"  the row with {key}" for key in each.keys))
     counts = Counter(each.verdict for each in report.tables)
     summary = ", ".join(f"{count:,} {verdict}" for verdict, count in sorted(counts.items()))
     rows = sum(each.rows for each in report.tables)
-    say(f"tables of {report.address} against {report.against}: {summary or 'none'}")
-    say(f"{rows:,} rows were found equal; {_NOT_COMPARED_NOTE}", report.recorded)
+    print_stdout(f"tables of {report.address} against {report.against}: {summary or 'none'}")
+    print_stdout(f"{rows:,} rows were found equal; {_NOT_COMPARED_NOTE}", report.recorded)

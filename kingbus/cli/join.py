@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ConfigFile, TokenFile
 from kingbus.cli.config.file import load
@@ -39,7 +39,7 @@ def join(
     """
     from kingbus import daemon
     from kingbus.admin.api.token_text import MalformedTokenError, TokenText
-    from kingbus.daemon.startup.join import Joining
+    from kingbus.daemon.startup.join import JoinArguments
 
     try:
         shown = TokenText.parse(token) if token is not None else None
@@ -51,7 +51,11 @@ def join(
     keys = [found.cluster_key_file] if found.cluster_key_file is not None else []
     # With a join token, TLS need not verify the server: the fingerprint in the token authenticates
     # the cluster.
-    api = client(via, credentials, hint=hint, key_files=keys, is_public=shown is not None)
+    api = create_admin_client(
+        via, credentials, hint=hint, key_files=keys, is_public=shown is not None
+    )
     logins.add_member_url_to_login(via, str(found.admin_url))
-    options = daemon.options_of(found, joining=Joining(api=api, learner=learner, token=shown))
+    options = daemon.options_of(
+        found, joining=JoinArguments(admin_client=api, stays_learner=learner, token=shown)
+    )
     raise typer.Exit(daemon.main(options))

@@ -6,10 +6,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import RotatedKeyData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
@@ -34,7 +39,7 @@ ForceRotationOption = Annotated[
 def warn_of_clients(clients: list[str] | None) -> None:
     """Warn about the clients whose certificates will become invalid at the next rotation."""
     if clients:
-        complain(f"before the next rotation, issue new certificates to {', '.join(clients)}")
+        print_stderr(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
 def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:
@@ -67,17 +72,17 @@ def rotate_key(
         str,
         typer.Option("--wait", metavar="DURATION", help="How long to wait for every member."),
     ] = "10s",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Replace the cluster key, and encrypt the secrets in the log with the new key."""
     seconds = parse_duration_option("--wait", wait)
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         changed = api.post_cluster_key_rotate({"force": True} if force else None)
         warn_of_clients(changed.get("clients"))
         if changed.get("clients"):
-            complain(
+            print_stderr(
                 "then run `kingbus ca rotate`: until then, whoever has the former key can issue "
                 "certificates for clients"
             )
@@ -92,4 +97,4 @@ def rotate_key(
             "warns until then",
         )
     if not as_json:
-        say(f"the rotation is complete: the cluster has key {changed['key_id']}")
+        print_stdout(f"the rotation is complete: the cluster has key {changed['key_id']}")

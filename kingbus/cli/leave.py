@@ -4,9 +4,9 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import AnyUrl, ConfigFile, TokenFile
-from kingbus.cli.common.output import say
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import ConfigFile, StoredLoginUrl, TokenFile
+from kingbus.cli.common.output import print_stdout
 from kingbus.cli.config.file import key_file_of, load
 
 
@@ -28,15 +28,17 @@ def leave(
     The member is identified by the id in data-dir, or by its name and peer-url if there is no data
     directory.
     """
-    from kingbus.daemon.startup.join import leaving
+    from kingbus.daemon.startup.join import build_leave_request
 
     found = load(config, joins=True)
     hint = "check that the node is running, and that --via is its admin-url"
     if via is None:
         hint = "if this node is not running, name another member with --via"
     # Any member may handle the request, because the request itself names the node to remove.
-    url = via or AnyUrl(found.admin_url)
+    url = via or StoredLoginUrl(found.admin_url)
     keys = [key_file_of(found)]
-    with client(url, token_file or found.auth.token_file, hint=hint, key_files=keys) as api:
-        api.delete_members(leaving(found, api))
-    say(f"{found.name} was removed from the cluster")
+    with create_admin_client(
+        url, token_file or found.auth.token_file, hint=hint, key_files=keys
+    ) as api:
+        api.delete_members(build_leave_request(found, api))
+    print_stdout(f"{found.name} was removed from the cluster")

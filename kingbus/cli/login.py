@@ -21,7 +21,7 @@ from kingbus.cli.common.connection import is_http_url
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import TokenFile
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import key_file_of, load
 
@@ -70,8 +70,8 @@ def login(
         else:
             tls = _establish_trust(url, build_admin_tls_settings(None), fingerprint)
     entry = _verify_and_build_login(url, tls, token.reveal() if token is not None else "")
-    file = logins.store(logins.load().with_login(entry))
-    say(f"logged in to {url}; stored in {file}")
+    file = logins.write_logins_file(logins.load().with_login(entry))
+    print_stdout(f"logged in to {url}; stored in {file}")
 
 
 def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
@@ -179,7 +179,7 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
             hint="give --ca, or --fingerprint as `kingbus ca show --config FILE` prints it on a "
             "member",
         )
-    complain(f"The cluster's authority has the fingerprint {found[0]}.")
+    print_stderr(f"The cluster's authority has the fingerprint {found[0]}.")
     if not typer.confirm(
         "Does `kingbus ca show` on a cluster member print the same fingerprint?", err=True
     ):

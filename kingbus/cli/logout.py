@@ -6,7 +6,7 @@ import typer
 
 from kingbus.cli.common import logins
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.output import say
+from kingbus.cli.common.output import print_stdout
 
 
 def logout(
@@ -18,5 +18,5 @@ def logout(
     left = known.without(url)
     if left == known:
         raise UsageError(f"there is no login for {url}" if url else "there is no login")
-    logins.store(left)
-    say(f"logged out of {url}")
+    logins.write_logins_file(left)
+    print_stdout(f"logged out of {url}")

@@ -18,9 +18,9 @@ import typer
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import add_target_tls_options
-from kingbus.cli.common.trust import add_options, reset_https_options
+from kingbus.cli.common.trust import add_https_options, reset_https_options
 from kingbus.errors import ConfigError, KingbusError
 
 _COMMAND_MODULES = (
@@ -99,7 +99,7 @@ def command_tree(only: str | None = None) -> Any:
             app.add_typer(group)
         else:
             app.command()(defined[name])
-    return add_help_sections(add_options(add_target_tls_options(typer.main.get_command(app))))
+    return add_help_sections(add_https_options(add_target_tls_options(typer.main.get_command(app))))
 
 
 def _build_needed_command_tree(words: list[str]) -> Any:
@@ -119,14 +119,14 @@ def invoke(arguments: list[str] | None = None) -> int:
     try:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)
     except UsageError as error:
-        complain(f"kingbus: {error.explain()}")
+        print_stderr(f"kingbus: {error.explain()}")
         return 2
     except ConfigError as error:
         for problem in error.problems:
-            complain(f"kingbus: {problem}")
+            print_stderr(f"kingbus: {problem}")
         return 2
     except KingbusError as error:
-        complain(f"kingbus: {error.explain()}")
+        print_stderr(f"kingbus: {error.explain()}")
         return 1
     except (KeyboardInterrupt, typer.Abort):
         return 1
@@ -155,11 +155,11 @@ def _report_other_error(error: Exception) -> int:
         if "\n" in text:
             sys.stderr.write(text + "\n")
         else:
-            complain(f"kingbus: {text}")
+            print_stderr(f"kingbus: {text}")
         return int(code)
     if os.environ.get("KINGBUS_TRACEBACK"):
         raise error
-    complain(f"kingbus: unexpected {type(error).__name__}: {error}")
+    print_stderr(f"kingbus: unexpected {type(error).__name__}: {error}")
     return 1
 
 

@@ -7,9 +7,14 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import AddMember, MemberData, ReplaceMember, UpdateMember
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import confirm, say, show_json, show_table
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.work_left import START_LISTENER_COMMAND, print_remaining_steps
 from kingbus.texts import format_shell_arguments
 
@@ -69,10 +74,12 @@ def _print_members_after_change(
 
 @member_group.command("list")
 def list_members(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the members, their roles and whether they are up."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         show_members(api.get_cluster(), as_json=as_json)
 
 
@@ -84,9 +91,9 @@ def add(
     learner: Annotated[
         bool, typer.Option("--learner", help="Add it as a learner, without a vote.")
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Add a member. Afterwards, start its node with `initial-cluster-state: existing`.
 
@@ -96,9 +103,9 @@ def add(
     body: AddMember = {"name": name, "peer_url": peer_url, "learner": learner}
     if admin_url is not None:
         body["admin_url"] = admin_url
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.post_members(body), as_json=as_json)
-    confirm(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
+    report_change(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
     if not as_json:
         listen = f"start its listener, unless its configuration does: {START_LISTENER_COMMAND}"
         steps = [_start_new_member_step(name), listen]
@@ -113,29 +120,29 @@ def add(
 @member_group.command()
 def promote(
     name: MemberNameArgument,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Make a learner a voter, once it has caught up."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.post_members_promote({"name": name}), as_json=as_json)
-    confirm(f"{name} is a voter now", as_json=as_json)
+    report_change(f"{name} is a voter now", as_json=as_json)
 
 
 @member_group.command()
 def update(
     name: MemberNameArgument,
     peer_url: PeerUrlOption,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Change a member's peer URL."""
     body: UpdateMember = {"name": name, "new_peer_url": peer_url}
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.put_members(body), as_json=as_json)
-    confirm(f"{name} has the peer URL {peer_url} now", as_json=as_json)
+    report_change(f"{name} has the peer URL {peer_url} now", as_json=as_json)
     if not as_json:
         print_remaining_steps(
             [f"restart {name} soon, with that URL in `peer-url` and `initial-cluster`"]
@@ -145,14 +152,14 @@ def update(
 @member_group.command()
 def remove(
     name: MemberNameArgument,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Remove a member. Its node stops, and its data directory cannot be used again."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.delete_members({"name": name}), as_json=as_json)
-    confirm(f"removed {name} from the cluster", as_json=as_json)
+    report_change(f"removed {name} from the cluster", as_json=as_json)
     if not as_json:
         print_remaining_steps(_steps_after_removing(name))
 
@@ -168,9 +175,9 @@ def replace(
         str | None, typer.Option("--peer-url", help="Where the other members reach a new member.")
     ] = None,
     admin_url: Annotated[str | None, typer.Option(help="The new member's admin URL.")] = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Replace a member that lost its data. Afterwards, start its node on an empty directory.
 
@@ -184,10 +191,12 @@ def replace(
         body["peer_url"] = peer_url
     if admin_url is not None:
         body["admin_url"] = admin_url
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.post_members_replace(body), as_json=as_json)
         if not as_json:
-            confirm(f"{name} is replaced" if new_name is None else f"{new_name} replaces {name}")
+            report_change(
+                f"{name} is replaced" if new_name is None else f"{new_name} replaces {name}"
+            )
             print_remaining_steps(_steps_after_replacing(api, name, new_name, peer_url))
 
 
@@ -239,14 +248,14 @@ def transfer_leader(
     name: Annotated[
         str, typer.Argument(help="New leader (default: the most up-to-date voter).")
     ] = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Transfer leadership to another voter."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         leader = api.post_leader_transfer({"name": name})
     if as_json:
         show_json(leader)
     else:
-        say(f"{leader['name']} leads")
+        print_stdout(f"{leader['name']} leads")

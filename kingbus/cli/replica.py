@@ -10,11 +10,11 @@ import typer
 
 from kingbus import texts
 from kingbus.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.errors import KingbusError
 from kingbus.mysql.versions import parse_server_version
 
@@ -63,7 +63,7 @@ def sql(
         ),
     ] = "",
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Print the statements that attach a replica to the whole cluster.
@@ -74,7 +74,7 @@ def sql(
     seconds = (
         math.ceil(parse_duration_option("--net-timeout", net_timeout)) if net_timeout else None
     )
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         sources = api.get_binlog_server_nodes(channel=channel)
         source = _try_fetch_source_status(api, channel)
     from kingbus.procedures.attachment import nodes_by_preference
@@ -87,9 +87,9 @@ def sql(
     for statement in _build_attach_statements(
         sources, nodes, user, replica_version, for_channel, tls=tls, net_timeout=seconds
     ):
-        say(f"{statement};")
+        print_stdout(f"{statement};")
     for caution in _find_attach_warnings(source) if source is not None else ():
-        complain(f"kingbus: {texts.add_channel_option(caution, channel)}")
+        print_stderr(f"kingbus: {texts.add_channel_option(caution, channel)}")
 
 
 def _try_fetch_source_status(api: "AdminClient", channel: str) -> SyncerStatusData | None:
@@ -131,7 +131,7 @@ def forget(
         ),
     ],
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Forget a replica that will not return, so that no files are kept for it.
@@ -139,7 +139,7 @@ def forget(
     `kingbus status` shows the replicas that are away. A replica that attaches again is recorded
     again.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         away = [
             each["uuid"]
             for each in api.get_cluster_status()["away"]
@@ -151,7 +151,7 @@ def forget(
                 f"{', '.join(away)}"
             )
         api.delete_replicas({"uuid": (away or [replica])[0]}, channel=channel)
-    say(f"{replica} is forgotten")
+    print_stdout(f"{replica} is forgotten")
 
 
 def _build_attach_statements(
@@ -166,15 +166,15 @@ def _build_attach_statements(
 ) -> list[str]:
     from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.attachment import attaching
-    from kingbus.servers.dialect import PASSWORD, Dialect
+    from kingbus.procedures.attachment import attach_replica_statements
+    from kingbus.servers.dialect import PASSWORD_PLACEHOLDER, Dialect
 
     if sources.get("by_position"):
         raise UsageError(
             "the relay works without GTIDs, so replicas cannot use auto-positioning",
             hint="attach the replica to one node by file and position, as its backup names them",
         )
-    password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD
+    password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD_PLACEHOLDER
     if replica_version.isdecimal():
         replica_version += ".0"
     named = parse_server_version(replica_version)
@@ -184,25 +184,27 @@ def _build_attach_statements(
             hint=_VERSION_HINT,
         )
     if replica_version == "8.0":
-        complain(f"kingbus: --replica-version 8.0 is taken as its first release; {_VERSION_HINT}")
+        print_stderr(
+            f"kingbus: --replica-version 8.0 is taken as its first release; {_VERSION_HINT}"
+        )
     version = replica_version or sources["version"]
     if parse_server_version(version).is_mariadb and sources["flavor"] != MARIADB:
         raise UsageError(
             "MariaDB does not know the GTIDs of a MySQL source",
             hint="attach the replica by the binlog file and position that its backup records",
         )
-    dialect = Dialect.of(sources["flavor"] or MYSQL, version)
+    dialect = Dialect.from_flavor_and_version(sources["flavor"] or MYSQL, version)
     if net_timeout is not None and net_timeout < 1:
         raise UsageError("--net-timeout must be at least 1s")
     if for_channel and not dialect.has_channels:
         raise UsageError(f"MySQL {version} replicates from one source only")
     if not dialect.has_source_lists:
-        complain(
+        print_stderr(
             "kingbus: this version has no source lists, so the replica cannot switch nodes by "
             "itself: change the node manually, or use a DNS name or load balancer that leads to "
             "available nodes"
         )
-    return attaching(
+    return attach_replica_statements(
         sources,
         Address(host=nodes[0]["host"], port=nodes[0]["port"]),
         dialect,

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import AtRestData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import archive_fields, source_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     ADMIN_URL_ENV_VARIABLE,
     DEFAULT_ADMIN_URL,
     TOKEN_FILE_ENV_VARIABLE,
-    Admin,
-    AnyUrl,
-    Json,
+    AdminUrlOption,
+    JsonOutputOption,
+    StoredLoginUrl,
     TokenFile,
 )
-from kingbus.cli.common.output import say, show_fields, show_json, show_table
+from kingbus.cli.common.output import print_stdout, show_fields, show_json, show_table
 from kingbus.cli.recover.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
 from kingbus.health import first_screen
@@ -33,13 +33,13 @@ from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.failed_requests import build_node_silent_finding
 from kingbus.health.checks.finding import Finding
 from kingbus.health.report import (
-    Report,
+    ClusterHealthReport,
     SourceStatus,
     UnknownSource,
     attached_replicas,
     refresh_member_states,
 )
-from kingbus.health.site import Site, summarize_channels
+from kingbus.health.site import ChannelServersSummary, summarize_channels
 from kingbus.health.status_rows import (
     MEMBER_COLUMNS,
     REPLICA_COLUMNS,
@@ -80,9 +80,9 @@ def status(
     verbose: Annotated[
         bool, typer.Option("--verbose", help="Also show details of this node.")
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the cluster, its members, its source and all replicas."""
     if watch:
@@ -117,14 +117,14 @@ def _show_failure(admin: str, error: KingbusError, *, as_json: bool) -> None:
     if as_json:
         show_json(verdict_as_json(verdict, [build_node_silent_finding(admin, verdict.reason)]))
     else:
-        say(str(verdict))
+        print_stdout(str(verdict))
 
 
 def verdict_as_json(verdict: Verdict, findings: Sequence[Finding]) -> dict[str, object]:
     """Return the JSON keys for the verdict and the problems, which `status` and `doctor` share."""
     return {
         "verdict": {"status": verdict.status, "reason": verdict.reason},
-        "problems": [each.as_problem() for each in findings],
+        "problems": [each.to_json_problem() for each in findings],
     }
 
 
@@ -155,20 +155,20 @@ def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bo
     except AdminApiError as error:
         if error.status in {401, 403} or isinstance(error, UntrustedError):
             raise
-        say(f"{DOWN} {error}")
+        print_stdout(f"{DOWN} {error}")
     else:
         _print_status_report(report, findings_of(report, admin, token_file), verbose=verbose)
 
 
-def fetch_report(admin: str, token_file: "Path | None") -> Report:
+def fetch_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
     """Fetch the state of the cluster, its sources, its replicas and its archive from one node's
     admin API, for `kingbus status` and `kingbus doctor`.
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.admin.status.admin_ports import probe_down_members
 
-    with client(admin, token_file) as api:
-        report: Report = {
+    with create_admin_client(admin, token_file) as api:
+        report: ClusterHealthReport = {
             "node": api.get_status(),
             "cluster": api.get_cluster(),
             "server": api.get_binlog_server_status(),
@@ -213,7 +213,7 @@ def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
 
 
 @contextmanager
-def _record_request_failure(report: Report, path: str) -> Iterator[None]:
+def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[None]:
     """Record a failed request in the report instead of raising."""
     from kingbus.admin.api.client import AdminApiError
 
@@ -225,13 +225,13 @@ def _record_request_failure(report: Report, path: str) -> Iterator[None]:
 
 
 def findings_of(
-    report: Report, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
+    report: ClusterHealthReport, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
 ) -> list[Finding]:
     """Return the report's findings plus `more`, adding this command's --admin and --token-file to
     the commands that they suggest.
     """
     options = {}
-    if not isinstance(admin, AnyUrl) and admin != os.environ.get(
+    if not isinstance(admin, StoredLoginUrl) and admin != os.environ.get(
         ADMIN_URL_ENV_VARIABLE, DEFAULT_ADMIN_URL
     ):
         options["admin"] = quote_shell_word(admin)
@@ -240,80 +240,86 @@ def findings_of(
     return [each.with_options(**options) for each in (*find_problems(report, time.time()), *more)]
 
 
-def _print_status_report(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None:
+def _print_status_report(
+    report: ClusterHealthReport, findings: Sequence[Finding], *, verbose: bool
+) -> None:
     sites = first_screen.sort_channels_worst_first(
         summarize_channels(report, findings, time.time())
     )
     _show_first_screen(report, findings, sites)
-    say("", "MEMBERS")
+    print_stdout("", "MEMBERS")
     show_table(member_rows(report), MEMBER_COLUMNS)
-    say("", "SOURCE")
+    print_stdout("", "SOURCE")
     if sources := source_rows(report):
         show_table(sources, SOURCE_COLUMNS)
-        say(*failover_lines(report, answered={site["channel"] for site in sites}))
+        print_stdout(*failover_lines(report, answered={site["channel"] for site in sites}))
     else:
-        say(report["source"]["error"] or "none: kingbus source set")
-    say(*format_log_retention_lines(report, time.time()))
-    say("", "REPLICAS")
+        print_stdout(report["source"]["error"] or "none: kingbus source set")
+    print_stdout(*format_log_retention_lines(report, time.time()))
+    print_stdout("", "REPLICAS")
     if replicas := replica_rows(report):
         show_table(replicas, REPLICA_COLUMNS)
     else:
-        say("none")
+        print_stdout("none")
     if attached_replicas(report):
-        say(
+        print_stdout(
             "Sent does not mean applied: to check which transactions the replicas have applied, "
             "run `kingbus doctor` with --replica-user."
         )
     recoveries = report["node"].get("recoveries", [])
     if recoveries:
-        say("", "RECOVERIES")
+        print_stdout("", "RECOVERIES")
         show_table([{**each, **each["end"]} for each in recoveries], RECOVERY_COLUMNS)
     if report["archive"] is not None:
-        say("", "ARCHIVE")
+        print_stdout("", "ARCHIVE")
         show_fields(archive_fields(report["archive"]))
     if verbose:
         _show_details(report)
 
 
-def _show_first_screen(report: Report, findings: Sequence[Finding], sites: Sequence[Site]) -> None:
+def _show_first_screen(
+    report: ClusterHealthReport, findings: Sequence[Finding], sites: Sequence[ChannelServersSummary]
+) -> None:
     """Print the verdict and the problems. For each site (a channel's database servers), also print
     its summary and its instances.
     """
     verdict = derive_cluster_verdict(report["cluster"], findings)
-    above, later = first_screen.split_problems(verdict, findings, sites)
-    say(*first_screen.format_verdict_and_problems(verdict, above, len(later), is_site=bool(sites)))
+    above, later = first_screen.split_problems_for_screen(verdict, findings, sites)
+    print_stdout(
+        *first_screen.format_verdict_and_problems(verdict, above, len(later), is_site=bool(sites))
+    )
     for member in report["cluster_status"]["members"] if report["cluster_status"] else ():
         if left_out := member["replicas_left_out"]:
-            say(f"! {member['name']}: {left_out} more replicas")
+            print_stdout(f"! {member['name']}: {left_out} more replicas")
     for site in sites:
-        say("", *first_screen.format_channel_summary(site, above if later else findings))
+        print_stdout("", *first_screen.format_channel_summary(site, above if later else findings))
     if sites:
-        say("", "INSTANCES")
+        print_stdout("", "INSTANCES")
         rows = first_screen.instance_rows(sites, time.time())
         show_table(rows, first_screen.instance_columns(sites))
-        say(*first_screen.format_unfit_server_reasons(sites, findings))
+        print_stdout(*first_screen.format_unfit_server_reasons(sites, findings))
     if later:
-        say("", first_screen.MORE_PROBLEMS_HEADING, *first_screen.problem_lines(later))
+        print_stdout("", first_screen.MORE_PROBLEMS_HEADING, *first_screen.problem_lines(later))
 
 
-def _show_details(report: Report) -> None:
+def _show_details(report: ClusterHealthReport) -> None:
     """Show details of the node that answers."""
     from kingbus.cli.channel import show_channels
     from kingbus.cli.member import show_members
 
     left_out = {"recoveries", "certificates", "warnings", "problems"}
     node = {key: value for key, value in report["node"].items() if key not in left_out}
-    say("", "NODE")
+    print_stdout("", "NODE")
     show_fields(node | {"at_rest": _describe_log_storage(report["node"].get("at_rest"))})
-    say("", "ADDRESSES")
+    print_stdout("", "ADDRESSES")
     show_members(report["cluster"], as_json=False)
-    say("", "RECEIVER")
+    print_stdout("", "RECEIVER")
     show_fields(source_fields(report["source"]))
     if len(report["channels"]) > 1:
-        say("", "CHANNELS")
+        print_stdout("", "CHANNELS")
         show_channels(report["channels"], as_json=False)
     if certificates := report["node"].get("certificates"):
-        say("", "CERTIFICATES")
+        print_stdout("", "CERTIFICATES")
         show_table(certificates, _CERTIFICATE_COLUMNS)
 
 

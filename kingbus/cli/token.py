@@ -5,11 +5,16 @@ from typing import Annotated
 import typer
 
 from kingbus.api_types import CreateToken, TokenData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import confirm, say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
 token_group = typer.Typer(
     name="token", help="Tokens with which nodes join the cluster.", no_args_is_help=True
@@ -36,9 +41,9 @@ def create(
             help="Create a token such that the node that joins with it stays a non-voting learner.",
         ),
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Print a token with which one node can join: kingbus join --token TOKEN.
 
@@ -50,11 +55,11 @@ def create(
     # The secret is created here, so that it is not sent to an admin API without TLS.
     secret = new_secret()
     body: CreateToken = {"ttl": seconds, "learner": learner, "secret_hash": hash_of(secret)}
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         stored = api.post_tokens(body)
     token = TokenText(fingerprint=stored["fingerprint"], secret=secret).reveal()
-    show_json({**stored, "token": token}) if as_json else say(token)
-    confirm(f"created token {stored['id']}, valid until {stored['expires']}", as_json=as_json)
+    show_json({**stored, "token": token}) if as_json else print_stdout(token)
+    report_change(f"created token {stored['id']}, valid until {stored['expires']}", as_json=as_json)
 
 
 def _parse_ttl_seconds(ttl: str) -> int:
@@ -70,23 +75,25 @@ def _print_tokens(tokens: list[TokenData], *, as_json: bool) -> None:
 
 @token_group.command("list")
 def list_tokens(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the join tokens, without their secrets. Used and expired tokens stay listed for another
     day.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_tokens(api.get_tokens(), as_json=as_json)
 
 
 @token_group.command()
 def revoke(
     token: Annotated[str, typer.Argument(metavar="ID", help="The token's id in `token list`.")],
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Revoke a token. A member that has already joined with it stays."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_tokens(api.delete_tokens({"id": token}), as_json=as_json)
-    confirm(f"revoked token {token}", as_json=as_json)
+    report_change(f"revoked token {token}", as_json=as_json)

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from kingbus.api_types import ChangeUser, CreateUser, NameUser, NewUserData, UserData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import (
     create_private_file,
@@ -18,13 +18,19 @@ from kingbus.cli.common.option_values import (
 )
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
-    Admin,
+    AdminUrlOption,
     Channel,
-    Json,
+    JsonOutputOption,
     PasswordFile,
     TokenFile,
 )
-from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
+from kingbus.cli.common.output import (
+    print_stderr,
+    print_stdout,
+    report_change,
+    show_json,
+    show_table,
+)
 from kingbus.errors import KingbusError
 from kingbus.texts import format_shell_arguments
 
@@ -42,11 +48,11 @@ AccountHostOption = Annotated[
     typer.Option("--host", help="The account's host, as in SQL: 10.1.%, 10.1.0.0/16, localhost."),
 ]
 _ROLES_HELP_TEXT = "read, replication (also the binary logs), operate or admin."
-To = Annotated[
+PasswordOutputFileOption = Annotated[
     Path | None,
     typer.Option("--to", help="Write NAME:PASSWORD to this new file, for --token-file."),
 ]
-Tables = Annotated[
+UserTablesOption = Annotated[
     list[str] | None,
     typer.Option(
         "--tables",
@@ -87,14 +93,14 @@ def create(
     role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)],
     host: AccountHostOption = "",
     channel: Channel = "",
-    to: To = None,
+    to: PasswordOutputFileOption = None,
     password_file: PasswordFile = None,
-    tables: Tables = None,
+    tables: UserTablesOption = None,
     queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFile = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Create an account and print its password, which cannot be shown again.
 
@@ -105,10 +111,10 @@ def create(
     _set_tables_and_queries(body, tables, queries_as, queries_password_file)
     if password_file is not None:
         body["password"] = password(password_file, "")
-    with _create_password_output_file(to) as opened, client(admin, token_file) as api:
+    with _create_password_output_file(to) as opened, create_admin_client(admin, token_file) as api:
         account = api.post_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
-    confirm(f"created {_describe_account(account, to)}", as_json=as_json)
+    report_change(f"created {_describe_account(account, to)}", as_json=as_json)
     _print_account_warnings(account)
 
 
@@ -120,17 +126,17 @@ def change(
         bool, typer.Option("--new-password", help="Create a new password and print it.")
     ] = False,
     password_file: PasswordFile = None,
-    tables: Tables = None,
+    tables: UserTablesOption = None,
     queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFile = None,
     all_tables: Annotated[bool, typer.Option("--all-tables", help="Remove --tables.")] = False,
     no_queries: Annotated[bool, typer.Option("--no-queries", help="Remove --queries-as.")] = False,
     host: AccountHostOption = "",
     channel: Channel = "",
-    to: To = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    to: PasswordOutputFileOption = None,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Change an account. Settings that are not given stay unchanged."""
     if all_tables and tables:
@@ -154,18 +160,18 @@ def change(
         body["new_password"] = True
     if password_file is not None:
         body["password"] = password(password_file, "")
-    with _create_password_output_file(to) as opened, client(admin, token_file) as api:
+    with _create_password_output_file(to) as opened, create_admin_client(admin, token_file) as api:
         account = api.put_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
-    confirm(f"changed {_describe_account(account, to)}", as_json=as_json)
+    report_change(f"changed {_describe_account(account, to)}", as_json=as_json)
     _print_account_warnings(account)
     if tables or all_tables:
-        complain(
+        print_stderr(
             "kingbus: this user's replicas and connectors continue from their current position, "
             "so they need a fresh copy of any table that was filtered out until now"
         )
     if role == "replication" and not new_password and password_file is None:
-        complain(
+        print_stderr(
             "kingbus: replicas of MariaDB and MySQL 5.6 cannot use a password that was set for "
             "another role; for them, repeat the command with --new-password or --password-file"
         )
@@ -200,7 +206,7 @@ def _set_tables_and_queries(
 
 def _print_account_warnings(account: NewUserData) -> None:
     for warning in account.get("warnings", ()):
-        complain(f"kingbus: {warning}")
+        print_stderr(f"kingbus: {warning}")
 
 
 def _describe_account(account: NewUserData, to: Path | None) -> str:
@@ -262,18 +268,18 @@ def _deliver_password(
     if as_json:
         show_json(account)
     elif secret and opened is None:
-        say(secret)
+        print_stdout(secret)
 
 
 @user_group.command("list")
 def list_users(
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the accounts. With --channel, list only the accounts bound to that channel."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_users(api.get_users(channel=channel), as_json=as_json)
 
 
@@ -282,23 +288,23 @@ def drop(
     name: UserNameArgument,
     host: AccountHostOption = "",
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Drop an account."""
     body: NameUser = {"name": name}
     _set_host(body, host)
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         left = api.delete_users(body, channel=channel)
     if as_json:
         _print_users(left, as_json=True)
     else:
-        say(f"dropped user {name}@{host}" if host else f"dropped user {name}")
+        print_stdout(f"dropped user {name}@{host}" if host else f"dropped user {name}")
     for each in left:
         if each["name"] == name and not host and each.get("channel", "") == channel:
             command = format_shell_arguments(name, host=each["host"], channel=channel)
-            complain(
+            print_stderr(
                 f"{name}@{each['host']} remains; to drop it too: `kingbus user drop {command}`"
             )
 

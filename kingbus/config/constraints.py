@@ -23,7 +23,7 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
                 message="must be at least 5 x heartbeat-interval "
                 f"({format_duration(config.heartbeat_interval)}), to avoid needless leader "
                 "elections",
-                got=format_duration(config.election_timeout),
+                invalid_value=format_duration(config.election_timeout),
             ),
         )
     # Check only the minimum segment size if none is configured, because the default size shrinks to
@@ -38,7 +38,7 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
                 key="reserve-data-size",
                 message=f"must hold at least 2 segments of {format_size(segment)}, the size "
                 "of one Raft log file",
-                got=config.reserve_data_size,
+                invalid_value=config.reserve_data_size,
             ),
         )
     yield from _check_initial_cluster(config)
@@ -112,7 +112,7 @@ def _check_initial_cluster(config: Config) -> Iterator[tuple[tuple[str, ...], Co
                 key="initial-cluster",
                 message="lists another URL for this node than the node's peer-url "
                 f"({config.peer_url})",
-                got=", ".join(members[config.name]),
+                invalid_value=", ".join(members[config.name]),
             ),
         )
 
@@ -147,7 +147,7 @@ def _check_at_rest_section(config: Config) -> Iterator[tuple[tuple[str, ...], Co
                 key="cluster-key-file",
                 message="must not be in data-dir, next to the log that at-rest.encrypt "
                 "encrypts with it",
-                got=str(file),
+                invalid_value=str(file),
             ),
         )
 
@@ -157,7 +157,7 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
     for number, channel in enumerate(config.channels):
         if channel.name in names[:number]:
             problem = ConfigProblem(
-                key=f"channels.{number}.name", message="is given twice", got=channel.name
+                key=f"channels.{number}.name", message="is given twice", invalid_value=channel.name
             )
             yield ("channels",), problem
         if channel.source is not None:
@@ -165,7 +165,9 @@ def _check_channels(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPro
                 key = f"channels.{number}.{found.key}"
                 yield (
                     ("channels", "tls"),
-                    ConfigProblem(key=key, message=found.message, got=found.got),
+                    ConfigProblem(
+                        key=key, message=found.message, invalid_value=found.invalid_value
+                    ),
                 )
 
 
@@ -192,7 +194,7 @@ def _check_source_section(
                 "the source",
             ),
         )
-    tls = config.tls_of(source)
+    tls = config.source_tls_options(source)
     if (tls.cert is None) != (tls.key is None):
         yield (
             ("source", "tls"),
@@ -235,7 +237,7 @@ def _check_admin_tls(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigPr
     host = config.admin_url.address.host
     if config.admin_url.is_secure and not host.isascii():
         message = "a certificate names hosts in ASCII: write it as xn--..."
-        yield ("admin-url",), ConfigProblem(key="admin-url", message=message, got=host)
+        yield ("admin-url",), ConfigProblem(key="admin-url", message=message, invalid_value=host)
     if config.tls.admin is not None and not config.admin_url.is_secure:
         message = f"needs TLS: write admin-url: https://{config.admin_url.address}"
         yield keys, ConfigProblem(key="tls.admin", message=message)
@@ -264,6 +266,6 @@ def _check_distinct_ports(config: Config) -> Iterator[tuple[tuple[str, ...], Con
                     key=key,
                     message=f"is also the address of {other}, and two listeners cannot share an "
                     "address",
-                    got=str(address),
+                    invalid_value=str(address),
                 ),
             )

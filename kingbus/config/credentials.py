@@ -16,7 +16,7 @@ from kingbus.config.model import AdminTls, Config, PeerTlsOptions, ServerTls
 from kingbus.errors import ConfigProblem
 from kingbus.mysql import auth
 from kingbus.security.certificate_files import (
-    Authorities,
+    CaCertificateBundle,
     CertificateError,
     CertificatePair,
     read_authorities,
@@ -63,15 +63,15 @@ class Credentials:
     events_token: Secret | None = None
     server_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the listeners present to replicas."""
-    server_clients: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
+    server_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of replicas and tools."""
     admin_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the admin API presents to its clients."""
-    admin_clients: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
+    admin_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of admin API clients, if clients need one."""
     peer_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that this node presents to other members."""
-    peer_authorities: ReloadedFiles[Authorities] | None = field(default=None, repr=False)
+    peer_authorities: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
     """The authorities that sign the certificates of other members."""
     channels: Mapping[str, "ChannelCredentials"] = field(default_factory=dict)
     password_warnings: tuple[str, ...] = ()
@@ -90,7 +90,7 @@ class Credentials:
                 yield f"{kept.key}: {unfit}"
         if self.peer_pair is None or self.peer_authorities is None:
             return
-        if refusal := self.peer_authorities.value.refusal(self.peer_pair.value):
+        if refusal := self.peer_authorities.value.verification_problem(self.peer_pair.value):
             yield (
                 f"tls.peer: {refusal}; members with the same tls.peer.ca refuse this node's "
                 "certificate"
@@ -325,7 +325,7 @@ def _load_certificate_pair(
         return pair
 
     def invalid(pair: CertificatePair, now: datetime) -> str:
-        return pair.outdated(now) or pair.server_usage_problem()
+        return pair.validity_problem(now) or pair.server_usage_problem()
 
     try:
         return ReloadedFiles(key, (cert, private), read, invalid)
@@ -345,13 +345,15 @@ def _load_ca_file(
     path: Path | None,
     problems: list[ConfigProblem],
     *,
-    read: Callable[[Path], Authorities] = read_authorities_of_clients,
-) -> ReloadedFiles[Authorities] | None:
+    read: Callable[[Path], CaCertificateBundle] = read_authorities_of_clients,
+) -> ReloadedFiles[CaCertificateBundle] | None:
     """Load the CA file at `path`, if one is configured, and add any error to `problems`."""
     if path is None:
         return None
     try:
-        return ReloadedFiles(key, (path,), partial(read, path), Authorities.outdated)
+        return ReloadedFiles(
+            key, (path,), partial(read, path), CaCertificateBundle.validity_problem
+        )
     except CertificateError as error:
         problems.append(ConfigProblem(key=key, message=str(error)))
         return None
@@ -366,7 +368,7 @@ def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Config
 
     A node starts despite these problems, because its other connections may still work.
     """
-    kept: tuple[ReloadedFiles[CertificatePair] | ReloadedFiles[Authorities] | None, ...] = (
+    kept: tuple[ReloadedFiles[CertificatePair] | ReloadedFiles[CaCertificateBundle] | None, ...] = (
         credentials.server_pair,
         credentials.server_clients,
         credentials.admin_pair,
@@ -375,7 +377,7 @@ def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Config
         credentials.peer_authorities,
     )
     for files in kept:
-        if files is not None and (message := files.value.outdated(now)):
+        if files is not None and (message := files.value.validity_problem(now)):
             yield ConfigProblem(key=files.key, message=message)
 
 
@@ -388,10 +390,10 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProble
         if channel.source is not None
     ]
     for name, section in sections:
-        tls = config.tls_of(section)
+        tls = config.source_tls_options(section)
         key = f"{name}.tls" if section.tls is not None else "tls.source"
         try:
-            found: list[CertificatePair | Authorities] = []
+            found: list[CertificatePair | CaCertificateBundle] = []
             if tls.ca is not None:
                 found.append(read_authorities(tls.ca))
             if tls.cert is not None and tls.key is not None:
@@ -402,5 +404,5 @@ def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProble
         yield from (
             ConfigProblem(key=key, message=message)
             for each in found
-            if (message := each.outdated(now))
+            if (message := each.validity_problem(now))
         )

@@ -48,7 +48,7 @@ def find_typo_in_value(value: str) -> str:
     return (
         UNEXPANDED_VARIABLE_MESSAGE
         if has_unexpanded_variable(value)
-        else _first_matching_message(_VALUE_TYPO_CHECKS, value)
+        else _first_matching_typo_message(_VALUE_TYPO_CHECKS, value)
     )
 
 
@@ -56,13 +56,13 @@ def find_typo_in_key(key: str) -> str:
     """Return a message if a configuration key has a hard-to-see character, such as a non-breaking
     space, or else "".
     """
-    return _first_matching_message(_KEY_TYPO_CHECKS, key)
+    return _first_matching_typo_message(_KEY_TYPO_CHECKS, key)
 
 
 def find_typo_in_line(line: str) -> str:
     """Return the likely cause of a YAML syntax error in this line, or ""."""
-    return _first_matching_message(_LINE_TYPO_CHECKS, line)
+    return _first_matching_typo_message(_LINE_TYPO_CHECKS, line)
 
 
-def _first_matching_message(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
+def _first_matching_typo_message(flaws: tuple[tuple[re.Pattern[str], str], ...], text: str) -> str:
     return next((message for pattern, message in flaws if pattern.search(text[:4096])), "")

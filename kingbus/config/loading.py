@@ -19,7 +19,7 @@ from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.text_files import TextFileError, read_text
 
 # A configuration file is refused above this size, because it is probably the wrong file.
-FILE_BYTES_MAX = 1 << 20
+CONFIG_FILE_BYTES_MAX = 1 << 20
 
 # These valid values replace missing required keys, so that the other keys can still be checked.
 _REQUIRED_KEY_PLACEHOLDERS: Mapping[str, object] = {
@@ -29,11 +29,13 @@ _REQUIRED_KEY_PLACEHOLDERS: Mapping[str, object] = {
 }
 
 
-Check = Callable[[Config], Iterable[ConfigProblem]]
+ExtraConfigCheck = Callable[[Config], Iterable[ConfigProblem]]
 """A function that finds further problems in a configuration, such as `secret_problems`."""
 
 
-def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | None = None) -> Config:
+def parse(
+    data: Mapping[str, object], *, joins: bool = False, check: ExtraConfigCheck | None = None
+) -> Config:
     """Validate a node's configuration keys and values, and return them as a `Config`.
 
     Set `joins` for a node that is joining a cluster, whose peer-url may be a wildcard address.
@@ -68,7 +70,7 @@ def parse(data: Mapping[str, object], *, joins: bool = False, check: Check | Non
     return config
 
 
-def parse_text(text: str, *, joins: bool = False, check: Check | None = None) -> Config:
+def parse_text(text: str, *, joins: bool = False, check: ExtraConfigCheck | None = None) -> Config:
     """Parse a node's configuration from YAML text, and validate it with `parse`. Raises ConfigError
     with every problem found.
     """
@@ -88,13 +90,13 @@ def parse_text(text: str, *, joins: bool = False, check: Check | None = None) ->
     return parse(data, joins=joins, check=check)
 
 
-def load(path: Path, *, joins: bool = False, check: Check | None = None) -> Config:
+def load(path: Path, *, joins: bool = False, check: ExtraConfigCheck | None = None) -> Config:
     """Read a node's YAML configuration file, and validate it with `parse`.
 
     Raises ConfigError with every problem found, or if the file cannot be read.
     """
     try:
-        text = read_text(path, FILE_BYTES_MAX)
+        text = read_text(path, CONFIG_FILE_BYTES_MAX)
     except TextFileError as error:
         raise ConfigError([ConfigProblem(key=str(path), message=str(error))]) from None
     return parse_text(text, joins=joins, check=check)

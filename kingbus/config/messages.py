@@ -36,10 +36,12 @@ def validation_problems(error: ValidationError) -> Iterator[ConfigProblem]:
                 )
             case _:
                 got = _value_to_show(key, detail["input"])
-                yield ConfigProblem(key=key, message=describe_invalid_value(detail), got=got)
+                yield ConfigProblem(
+                    key=key, message=describe_invalid_value(detail), invalid_value=got
+                )
 
 
-def key_without_value(key: str) -> str:
+def strip_value_from_key(key: str) -> str:
     """Return a configuration key in a form that is safe to show in an error message.
 
     After a typo such as `password:secret` (no space), YAML reads the value as part of the key. That
@@ -75,7 +77,7 @@ def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> C
     else:
         hint = ""
     return ConfigProblem(
-        key=".".join([*section, key_without_value(name)]), message=f"unknown key{hint}"
+        key=".".join([*section, strip_value_from_key(name)]), message=f"unknown key{hint}"
     )
 
 

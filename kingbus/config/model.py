@@ -24,7 +24,7 @@ from kingbus.config.values import (
     Duration,
     DurationWithUnit,
     Integer,
-    Members,
+    MemberNamesAndUrls,
     Name,
     Text,
     read_addresses,
@@ -53,9 +53,9 @@ from kingbus.config.values import (
 )
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address, Url, is_valid_host
 from kingbus.inputs.values import parse_boolean, parse_choice
-from kingbus.problems import OTHER, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
 from kingbus.state.configuration import CHANNELS_MAX
-from kingbus.texts import UUID, regex_validator
+from kingbus.texts import UUID, make_regex_validator
 
 SEGMENT_BYTES_DEFAULT = 256 << 20
 # This is the smallest allowed `segment-size`, the size of one file of the Raft log. With smaller
@@ -196,7 +196,7 @@ class SourceSection(_Model):
     password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     semi_sync: bool = False
     server_id: Annotated[Integer, Field(ge=0, le=0xFFFFFFFF)] = 0
-    server_uuid: Annotated[str, AfterValidator(regex_validator(rf"|{UUID}", "a UUID"))] = ""
+    server_uuid: Annotated[str, AfterValidator(make_regex_validator(rf"|{UUID}", "a UUID"))] = ""
     start_from: Annotated[str, BeforeValidator(read_start_from)] = "earliest"
     mode: Literal["gtid", "position"] = "gtid"
     flavor: Literal["auto", "mysql", "mariadb"] = "auto"
@@ -375,7 +375,7 @@ class Config(_Model):
     metrics_addr: Annotated[Address, BeforeValidator(read_metrics_address)] = Address(
         host="127.0.0.1", port=2728
     )
-    initial_cluster: Annotated[Members, BeforeValidator(read_initial_cluster)] = ()
+    initial_cluster: Annotated[MemberNamesAndUrls, BeforeValidator(read_initial_cluster)] = ()
     initial_cluster_state: Literal["new", "existing"] = "new"
     heartbeat_interval: DurationWithUnit = 0.1
     election_timeout: DurationWithUnit = 1.0
@@ -401,7 +401,7 @@ class Config(_Model):
     auth: AuthSection = AuthSection()
 
     @property
-    def cluster(self) -> Members:
+    def initial_members(self) -> MemberNamesAndUrls:
         """The names and peer URLs of the cluster's founding members, from `initial-cluster`. If
         that key is not set, this node is the only member.
         """
@@ -419,7 +419,7 @@ class Config(_Model):
     def admin_tls(self) -> AdminTls:
         return self.tls.admin or AdminTls()
 
-    def tls_of(self, source: SourceSection | None) -> TlsOptions:
+    def source_tls_options(self, source: SourceSection | None) -> TlsOptions:
         """Return a source's TLS options: from its own section, or else from `tls.source`."""
         own = source.tls if source is not None else None
         return own or self.tls.source or TlsOptions()
@@ -434,7 +434,7 @@ class Config(_Model):
             return address
         return Address(host="127.0.0.1", port=address.port)
 
-    def retired(self) -> Iterator[str]:
+    def obsolete_setting_warnings(self) -> Iterator[str]:
         """Yield a message for each obsolete key that the configuration still sets. Unlike
         `warnings`, these messages do not appear in `kingbus status`.
         """
@@ -458,30 +458,31 @@ class Config(_Model):
                 f"admin-url: without auth.token-file or auth.accounts the admin API listens on "
                 f"{self.admin_listen_address} only (auth.insecure: true opens it to everybody)"
             )
-            yield Problem(code=OTHER, text=text, action=f"{protect}, {restart}")
+            yield Problem(code=GENERIC_WARNING_CODE, text=text, action=f"{protect}, {restart}")
         own = dict(self.initial_cluster).get(self.name, ())
         if len(self.initial_cluster) == 1 and len(own) > 1:
             text = (
                 f"initial-cluster: {self.name} has all {len(own)} URLs, so this is a cluster of "
                 "one member; nodes that belong together need a name each"
             )
-            yield Problem(code=OTHER, text=text)
+            yield Problem(code=GENERIC_WARNING_CODE, text=text)
         for source in filter(None, (self.source, *(each.source for each in self.channels))):
             for address in source.addrs:
                 if not is_valid_host(address.host):
                     yield Problem(
-                        code=OTHER, text=f"source.addrs: {address}: {INVALID_HOST_MESSAGE}"
+                        code=GENERIC_WARNING_CODE,
+                        text=f"source.addrs: {address}: {INVALID_HOST_MESSAGE}",
                     )
         if self.peer_tls.mode == "disabled":
             text = "tls.peer: what the members send each other is not encrypted"
-            yield Problem(code=OTHER, text=text)
+            yield Problem(code=GENERIC_WARNING_CODE, text=text)
         if "token_file" in self.auth.model_fields_set and self.auth.is_open:
             text = "auth.token-file: has no value, so the admin API requires no credentials"
-            yield Problem(code=OTHER, text=text)
+            yield Problem(code=GENERIC_WARNING_CODE, text=text)
         if self.auth.insecure and self.auth.is_open and not is_protected:
             text = "auth.insecure: anybody who reaches admin-url controls the cluster"
             action = f"{protect} and remove auth.insecure, {restart}"
-            yield Problem(code=OTHER, text=text, action=action)
+            yield Problem(code=GENERIC_WARNING_CODE, text=text, action=action)
 
 
 def keys(model: type[BaseModel] = Config, prefix: str = "") -> Iterator[str]:

@@ -35,13 +35,13 @@ from kingbus.log import LOG_LEVELS
 from kingbus.membership.cluster import parse_initial_cluster
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import check_member_name
-from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS
+from kingbus.state.configuration import CHANNEL_NAME_IN_WORDS, CHANNEL_NAME_PATTERN
 
 GIGABYTE = 1 << 30
 SIZE_BYTES_MAX = 1 << 60
 _HOST_PATTERN = r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}"
 
-Members = tuple[tuple[str, tuple[str, ...]], ...]
+MemberNamesAndUrls = tuple[tuple[str, tuple[str, ...]], ...]
 
 
 def read_text(value: object) -> str:
@@ -100,7 +100,7 @@ def read_batch_interval(value: object) -> float:
 
 def read_channel_name(value: object) -> str:
     text = read_text(value)
-    if not CHANNEL_NAME.fullmatch(text):
+    if not CHANNEL_NAME_PATTERN.fullmatch(text):
         raise ValueError(f"must be {CHANNEL_NAME_IN_WORDS}")
     return text
 
@@ -109,7 +109,7 @@ def _read_address(
     value: object, *, port: int, listens: bool = False, any_host: bool = False
 ) -> Address:
     if not isinstance(value, Address):
-        value = Address.entered(read_text(value), port=port, listens=listens)
+        value = Address.parse_user_input(read_text(value), port=port, listens=listens)
     if not any_host:
         check_host(value.host)
     return value
@@ -227,7 +227,7 @@ def read_addresses(value: object) -> tuple[Address, ...]:
     return tuple(read_source_address(each, any_host=at > 0) for at, each in enumerate(found))
 
 
-def read_initial_cluster(value: object) -> Members:
+def read_initial_cluster(value: object) -> MemberNamesAndUrls:
     """Read pairs of name and URLs from `name=url,name=url`, a list, or a section `name: url`."""
     if value in ("", []):
         return ()
@@ -240,8 +240,8 @@ def read_initial_cluster(value: object) -> Members:
         members = parse_initial_cluster(",".join(re.sub(r"\s*=\s*", "=", part) for part in parts))
     except ConfigError as error:
         problems = (
-            f"{problem.message} ({problem.got})"
-            if problem.got and not may_hold_password(str(problem.got))
+            f"{problem.message} ({problem.invalid_value})"
+            if problem.invalid_value and not may_hold_password(str(problem.invalid_value))
             else problem.message
             for problem in error.problems
         )

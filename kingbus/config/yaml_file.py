@@ -10,7 +10,7 @@ import re
 import yaml
 
 from kingbus.config.flaws import find_typo_in_key, find_typo_in_line
-from kingbus.config.messages import key_without_value
+from kingbus.config.messages import strip_value_from_key
 from kingbus.errors import ConfigError, ConfigProblem
 from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE
 
@@ -100,7 +100,8 @@ class _Document:
             if key in lines:
                 first = f"first in line {lines[key] + 1}"
                 raise _line_error(
-                    line, f"the configuration key {key_without_value(key)} is given twice, {first}"
+                    line,
+                    f"the configuration key {strip_value_from_key(key)} is given twice, {first}",
                 )
             lines[key] = line
             value = self.value(value_node, depth)

@@ -28,6 +28,6 @@
 """
 
 from kingbus.daemon.process import main
-from kingbus.daemon.startup.options import NO_PEER_URL, Options, RefusedError, options_of
+from kingbus.daemon.startup.options import NO_PEER_URL, NodeOptions, StartRefusedError, options_of
 
-__all__ = ["NO_PEER_URL", "Options", "RefusedError", "main", "options_of"]
+__all__ = ["NO_PEER_URL", "NodeOptions", "StartRefusedError", "main", "options_of"]

@@ -5,16 +5,16 @@ from collections.abc import Awaitable, Callable
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.keys.rotation import KEY_IDS_VERSION
 from kingbus.daemon.authentication import ClusterAuthentication
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.new_voter import NewVoterCheck
-from kingbus.daemon.tls.peer_trust import PeerTrust
+from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.command import ADVERTISED_ADDRESS_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_ADVERTISED_ADDRESS
 
 
-class OwnAttributes:
+class MemberAttributePublisher:
     """Keeps this member's attributes in the Raft log up to date.
 
     `fixed` holds the attributes that do not change while the node runs. `store` replicates
@@ -29,9 +29,9 @@ class OwnAttributes:
         view: ClusterView,
         new_voter: NewVoterCheck,
         keys: KeyDistribution,
-        peer_trust: PeerTrust,
+        peer_trust: PeerCertificateRule,
         encrypts: bool,
-        channels: ChannelView,
+        channels: AllChannelsView,
         authentication: ClusterAuthentication,
         store: Callable[[MemberAttributes], Awaitable[None]],
     ) -> None:
@@ -46,7 +46,7 @@ class OwnAttributes:
         self._authentication = authentication
         self._store = store
 
-    async def announce(self) -> None:
+    async def publish_if_changed(self) -> None:
         """Write this member's attributes, such as its version and addresses, to the Raft log if
         they have changed and the cluster has a leader.
 
@@ -67,7 +67,7 @@ class OwnAttributes:
         """Build the attributes that this member publishes in the Raft log, leaving out fields that
         members with an older kingbus version cannot read.
         """
-        version = self._view.lowest_version()
+        version = self._view.common_log_version()
         attributes = MemberAttributes(
             peer_tls=(
                 self._encrypts
@@ -75,8 +75,10 @@ class OwnAttributes:
                 and self._peer_trust.should_announce_tls(self._fixed.member_id)
             ),
             key_ids=self._keys.key_ids if version >= KEY_IDS_VERSION else [],
-            advertised=self._channels.advertised() if version >= ADVERTISED_ADDRESS_VERSION else [],
-            authentication=self._authentication.announcement(),
+            advertised=self._channels.advertised_addresses()
+            if version >= MIN_VERSION_FOR_ADVERTISED_ADDRESS
+            else [],
+            authentication=self._authentication.settings_to_publish(),
         )
         attributes.MergeFrom(self._fixed)
         return attributes

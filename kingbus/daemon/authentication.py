@@ -30,7 +30,7 @@ from kingbus.membership.member import Member
 from kingbus.pb.command_pb2 import Authentication
 from kingbus.problems import Problem
 from kingbus.state.authentication import (
-    AUTHENTICATION_VERSION,
+    MIN_VERSION_FOR_AUTH_ANNOUNCEMENT,
     build_auth_announcement,
     cluster_authentication,
 )
@@ -39,7 +39,7 @@ from kingbus.transport.call import CallReply
 _log = log.get_logger("admin")
 
 AUTH_CALL_METHOD: Final = "authentication"
-CALL_SECONDS_MAX: Final = 1.0
+PEER_CALL_SECONDS_MAX: Final = 1.0
 POLL_SECONDS: Final = 0.5
 UPGRADE_POLL_SECONDS: Final = 5.0
 """During a rolling upgrade, the interval in seconds at which the other members are asked whether
@@ -97,7 +97,7 @@ class ClusterAuthentication:
                 )
                 self._configured.tokens.append(made)
 
-    def announcement(self) -> Authentication | None:
+    def settings_to_publish(self) -> Authentication | None:
         """Return this member's admin API authentication settings, for publication in the Raft log.
 
         Return None until every member is known to run a kingbus version that can read those
@@ -115,7 +115,7 @@ class ClusterAuthentication:
             return None
         return build_auth_announcement(self._id, self._configured, state.members, present)
 
-    def newest(self) -> tuple[int, Authentication]:
+    def latest_required_credentials(self) -> tuple[int, Authentication]:
         """Return a Raft log index, and the credentials that the admin API requires as of that
         index.
 
@@ -127,7 +127,7 @@ class ClusterAuthentication:
             self._view.state().members, self._member_ids()
         )
 
-    async def required(self) -> Authentication:
+    async def wait_for_required_credentials(self) -> Authentication:
         """Return the credentials that the cluster requires for admin API requests.
 
         A member that has just started waits up to `REQUEST_WAIT_SECONDS_MAX` to learn them from its
@@ -141,7 +141,7 @@ class ClusterAuthentication:
                 "this member does not know yet whether its cluster requires credentials",
                 hint="send the request to another member until this member has reached its peers",
             )
-        return self.newest()[1]
+        return self.latest_required_credentials()[1]
 
     def problems(self) -> Iterator[Problem]:
         """Yield a status warning if, during a rolling upgrade, some members require credentials for
@@ -154,10 +154,10 @@ class ClusterAuthentication:
             ):
                 yield Problem(code="auth-mixed", text=text)
 
-    async def handle_call(self, caller: int, body: bytes) -> bytes:
+    async def answer_peer_auth_query(self, caller: int, body: bytes) -> bytes:
         """Answer a peer that asks which credentials the cluster requires."""
         del caller, body
-        index, required = self.newest()
+        index, required = self.latest_required_credentials()
         answer = {
             "index": index,
             "is_known": self._is_requirement_known,
@@ -177,20 +177,22 @@ class ClusterAuthentication:
             if probes or (is_open and (not self._has_answer or is_behind)):
                 async with trio.open_nursery() as nursery:
                     for member in self._other_members():
-                        nursery.start_soon(partial(self._ask, member, probes=probes))
+                        nursery.start_soon(
+                            partial(self._ask_peer_for_auth_settings, member, probes=probes)
+                        )
             if probes:
                 next_probe = trio.current_time() + UPGRADE_POLL_SECONDS
             self._has_asked = True
             self._wake_waiting_requests()
-            if is_open and was_required != self.newest()[1].required:
+            if is_open and was_required != self.latest_required_credentials()[1].required:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
                 _log.info(f"admin API requests need {needed}, as the cluster has decided")
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 
-    async def _ask(self, member: Member, *, probes: bool) -> None:
+    async def _ask_peer_for_auth_settings(self, member: Member, *, probes: bool) -> None:
         try:
-            with trio.fail_after(CALL_SECONDS_MAX):
+            with trio.fail_after(PEER_CALL_SECONDS_MAX):
                 reply = await self._call(member.id, AUTH_CALL_METHOD)
         except (KingbusError, trio.TooSlowError):
             return
@@ -235,7 +237,10 @@ class ClusterAuthentication:
 
     @property
     def _is_upgrading(self) -> bool:
-        return self._view.state().lowest_version(self._member_ids()) < AUTHENTICATION_VERSION
+        return (
+            self._view.state().highest_common_format_version(self._member_ids())
+            < MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
+        )
 
     @property
     def _is_requirement_undecided(self) -> bool:
@@ -252,10 +257,11 @@ class ClusterAuthentication:
         ]
         if (
             self._has_met_older
-            or min(versions, default=AUTHENTICATION_VERSION) < AUTHENTICATION_VERSION
+            or min(versions, default=MIN_VERSION_FOR_AUTH_ANNOUNCEMENT)
+            < MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
         ):
             return False
-        return not self.newest()[1].required and any(
+        return not self.latest_required_credentials()[1].required and any(
             self._openness.get(each.id) == "protected"
             and not (each.id in announced and announced[each.id].HasField("authentication"))
             for each in self._other_members()

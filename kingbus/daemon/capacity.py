@@ -7,7 +7,7 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.retention.purger import Purger
 
 
-class Capacity:
+class StorageCapacity:
     """Decides whether this node can store more binlog data.
 
     The decision considers the free disk space, the configured limit (`reserve-data-size`) and the
@@ -29,7 +29,7 @@ class Capacity:
         """
         return bool(self._room.reason)
 
-    def is_full(self) -> bool:
+    def is_storage_full(self) -> bool:
         """Return whether the node must stop receiving binlogs, because the disk is full or
         `reserve-data-size` is used up.
         """
@@ -37,19 +37,21 @@ class Capacity:
             # The file system itself is full, so neither purging binlogs nor exceeding
             # `reserve-data-size` would help.
             return True
-        return self._disk.is_full(self._node.uncommitted_bytes, only_open_left=self._has_purged_all)
+        return self._disk.is_full(
+            self._node.uncommitted_bytes, only_open_left=self._has_nothing_left_to_purge
+        )
 
-    def disk_fault(self) -> str:
+    def describe_disk_fault(self) -> str:
         """Return the reason why the disk accepts no writes, or an empty string if it accepts
         them.
         """
-        return self._room.reason or warn_if_disk_stalls(self._node.writing_seconds)
+        return self._room.reason or warn_if_disk_stalls(self._node.running_write_seconds)
 
-    def is_stuck(self) -> bool:
+    def is_applying_blocked(self) -> bool:
         """Return whether this node cannot pass new transactions to its replicas, because its disk
         is full or stalled, or because it is installing a Raft snapshot.
         """
-        return bool(self.disk_fault()) or self._node.status().is_installing
+        return bool(self.describe_disk_fault()) or self._node.status().is_installing
 
-    def _has_purged_all(self) -> bool:
+    def _has_nothing_left_to_purge(self) -> bool:
         return self._purger.has_nothing_left_to_purge

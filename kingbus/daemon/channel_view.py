@@ -8,12 +8,12 @@ from kingbus.config.credentials import Credentials
 from kingbus.daemon.channel import Channel
 from kingbus.daemon.channels import Channels
 from kingbus.pb.command_pb2 import Advertised, TlsOptions
-from kingbus.replicas.attempts import Attempt
+from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.retention.departures import ReplicaDisconnect
 
 
-class ChannelView:
+class AllChannelsView:
     """Runs queries and actions on all replication channels of a node.
 
     The channels are looked up at each call, so this object can be built before them. That breaks a
@@ -27,7 +27,7 @@ class ChannelView:
         """Return all channels by name, with the default channel first."""
         return self._channels().all()
 
-    def all(self) -> Iterable[Channel]:
+    def list_channels(self) -> Iterable[Channel]:
         """Return all channels, with the default channel first."""
         return self._channels().all().values()
 
@@ -35,77 +35,81 @@ class ChannelView:
 
     def source_tls_options(self) -> Iterator[TlsOptions]:
         """Yield the TLS options of every channel's source."""
-        for channel in self.all():
+        for channel in self.list_channels():
             if (source := channel.state.source_config) is not None:
                 yield source.tls
 
-    def default_source_quiet_at(self) -> float | None:
+    def default_source_last_idle_at(self) -> float | None:
         """Return when the default channel's source server was last known to have sent its whole
-        binary log, or None if that is unknown. See `Receiver.quiet_at`.
+        binary log, or None if that is unknown. See `Receiver.last_idle_heartbeat_time`.
         """
-        return self._channels().default.receiver.quiet_at
+        return self._channels().default.receiver.last_idle_heartbeat_time
 
     # --- listeners and their replicas -----------------------------------------------------------
 
     def listeners(self) -> list[BinlogServer]:
         """Return the binlog servers of all channels."""
-        return [each.server for each in self.all()]
+        return [each.server for each in self.list_channels()]
 
     def listeners_by_number(self) -> dict[int, BinlogServer]:
         """Return the binlog servers of all channels, by channel number."""
-        return {each.number: each.server for each in self.all()}
+        return {each.number: each.server for each in self.list_channels()}
 
-    def advertised(self) -> list[Advertised]:
+    def advertised_addresses(self) -> list[Advertised]:
         """Return the address that each channel advertises to replicas, where one is configured."""
-        return [address for each in self.all() if (address := each.advertised) is not None]
+        return [
+            address for each in self.list_channels() if (address := each.advertised) is not None
+        ]
 
     def default_channel_files_in_use(self) -> Iterator[str]:
         """Return the binlog files that the default channel's replicas are reading."""
-        return (file for _, file in self._channels().default.server.reading())
+        return (file for _, file in self._channels().default.server.iter_replica_files())
 
     def replica_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the UUID and host of every connected replica."""
-        for channel in self.all():
-            yield from channel.server.connections.hosts()
+        for channel in self.list_channels():
+            yield from channel.server.connections.iter_replica_hosts()
 
     def replica_certificates(self) -> Iterator[tuple[int, str]]:
         """Yield the certificate's expiry time and the host of each replica that has a
         certificate.
         """
-        for channel in self.all():
-            yield from channel.server.connections.certificates()
+        for channel in self.list_channels():
+            yield from channel.server.connections.iter_certificate_expiries()
 
-    def attempts(self) -> Iterator[Attempt]:
+    def recent_connection_attempts(self) -> Iterator[ReplicaAttachAttempt]:
         """Yield the recent connection attempts of replicas, on all channels."""
-        for channel in self.all():
-            yield from channel.server.attempts.all(trio.current_time())
+        for channel in self.list_channels():
+            yield from channel.server.replica_attach_attempts.list_latest_attempts(
+                trio.current_time()
+            )
 
-    def take_ended_dumps(self) -> Iterator[tuple[int, ReplicaDisconnect]]:
+    def pop_replica_disconnects(self) -> Iterator[tuple[int, ReplicaDisconnect]]:
         """Yield the channel number and the disconnect details for each replica whose binlog stream
         has ended since the previous call.
         """
-        for channel in self.all():
+        for channel in self.list_channels():
             for each in channel.server.pop_ended_dumps():
                 yield channel.number, each
 
     # --- actions --------------------------------------------------------------------------------
 
-    def apply_users(self) -> None:
+    def apply_user_accounts(self) -> None:
         """Make the MySQL listener of every channel accept the user accounts that the Raft log now
         contains.
         """
-        for channel in self.all():
+        for channel in self.list_channels():
             channel.listener.apply_users()
 
     async def reseal_passwords(self) -> None:
         """Encrypt every source's stored password again, with the current cluster key."""
-        for channel in self.all():
+        for channel in self.list_channels():
             await channel.source.stored.reencrypt_password()
 
     async def apply_reloaded_passwords(self, credentials: Credentials) -> list[str]:
         """Apply reloaded passwords, and return a warning for each password that is not used."""
         unused: list[str] = []
-        for channel in self.all():
+        for channel in self.list_channels():
             channel.set_configured_passwords(credentials)
             await channel.store_changed_passwords()
             unused += channel.password_differences()

@@ -21,7 +21,7 @@ import trio
 from kingbus import log, metrics
 from kingbus.daemon.channel import Channel, OtherChannelsGetter
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 
 _log = log.get_logger("daemon")
 
@@ -44,7 +44,7 @@ class Channels:
     def __init__(
         self,
         *,
-        relays: Relays,
+        relays: RelayStateMachine,
         build: Callable[[str, ChannelLog, OtherChannelsGetter], Channel],
         changed: Callable[[], trio.Event],
     ) -> None:
@@ -92,7 +92,7 @@ class Channels:
                 next_change = self._changed()
                 channels = list(self.all().values())
                 for channel in running.keys() - set(channels):
-                    nursery.start_soon(self._end, channel, running.pop(channel))
+                    nursery.start_soon(self._stop_removed_channel, channel, running.pop(channel))
                 for channel in channels:
                     if channel not in running:
                         scope = running[channel] = trio.CancelScope()
@@ -128,8 +128,8 @@ class Channels:
                     await trio.sleep(CHANNEL_RESTART_SECONDS)
 
     @staticmethod
-    async def _end(channel: Channel, scope: trio.CancelScope) -> None:
-        await channel.end()
+    async def _stop_removed_channel(channel: Channel, scope: trio.CancelScope) -> None:
+        await channel.shut_down()
         scope.cancel()
         _log.info("a channel was removed", channel=channel.name)
 
@@ -139,4 +139,4 @@ class Channels:
         """
         async with trio.open_nursery() as nursery:
             for channel in self._channels.values():
-                nursery.start_soon(channel.listener.end)
+                nursery.start_soon(channel.listener.close_for_shutdown)

@@ -4,14 +4,14 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.relay_state import RelayState
 
 
 class ClusterView:
     """Read-only queries about the cluster. Each is a method, so it can be passed as a callback."""
 
-    def __init__(self, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
 
@@ -53,7 +53,7 @@ class ClusterView:
         """
         status = self._node.status()
         up = {status.leader_id, *status.up}
-        return bool(status.leader_id) and all(map(self.took_part, up))
+        return bool(status.leader_id) and all(map(self.has_published_attributes, up))
 
     def members_below_version(self, version: int) -> list[str]:
         """Return the names of the members whose kingbus supports only Raft log format versions
@@ -61,13 +61,17 @@ class ClusterView:
         """
         state = self._relays.state
         known = (member for member in self._node.cluster if member.id in state.members)
-        return [each.name for each in known if state.lowest_version([each.id]) < version]
+        return [
+            each.name for each in known if state.highest_common_format_version([each.id]) < version
+        ]
 
-    def lowest_version(self) -> int:
+    def common_log_version(self) -> int:
         """Return the newest Raft log format version that every member supports. Features of later
         versions must wait until all members are upgraded.
         """
-        return self._relays.state.lowest_version(member.id for member in self._node.cluster)
+        return self._relays.state.highest_common_format_version(
+            member.id for member in self._node.cluster
+        )
 
     def other_members(self) -> list[int]:
         """Return the ids of the other members."""
@@ -81,7 +85,7 @@ class ClusterView:
         """Return whether `member_id` is this member, or a peer from which a message has arrived."""
         return member_id == self._node.member_id or self._node.peers.was_heard(member_id)
 
-    def took_part(self, member_id: int) -> bool:
+    def has_published_attributes(self, member_id: int) -> bool:
         """Return whether a member has ever run in this cluster, as shown by a Raft log entry with
         its attributes, such as its version and addresses.
         """

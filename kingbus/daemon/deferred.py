@@ -5,7 +5,7 @@ from typing import Generic, TypeVar
 _T = TypeVar("_T")
 
 
-class Deferred(Generic[_T]):
+class LateBoundReference(Generic[_T]):
     """A placeholder for an object that is built later. After `bind`, a call returns the object."""
 
     def __init__(self) -> None:

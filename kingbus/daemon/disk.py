@@ -10,10 +10,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kingbus.state.retention import Usage, compute_database_budget
+from kingbus.state.retention import NodeDiskUsage, compute_database_budget
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 PEAK_SIZE_DECAY_FACTOR: Final = 0.9995
 """The factor by which the remembered peak size of the RocksDB index shrinks at each measurement,
@@ -27,11 +27,16 @@ the index's minimum disk budget divided by this number.
 
 class NodeDisk:
     """Tracks how much of `reserve-data-size` the node's Raft log and RocksDB index use, so that old
-    binlog files are purged in time. Implements `retention.purger.Disk`.
+    binlog files are purged in time. Implements `retention.purger.DiskUsageMeter`.
     """
 
     def __init__(
-        self, *, store: LogStore, database: StateStore, runner: Threads, exceeds: bool = False
+        self,
+        *,
+        store: LogStore,
+        database: StateStore,
+        runner: BlockingCallRunner,
+        exceeds: bool = False,
     ) -> None:
         """Start tracking the disk usage.
 
@@ -60,7 +65,7 @@ class NodeDisk:
         starts, sizes = self._store.segment_sizes()
         self._caught_up_at = starts[-1], sizes[-1]
 
-    def _temporary_bytes(self, usage: Usage) -> int:
+    def _temporary_bytes(self, usage: NodeDiskUsage) -> int:
         """Return how many bytes the Raft log occupies only temporarily, because this member is
         catching up with the leader.
 
@@ -74,29 +79,29 @@ class NodeDisk:
         if self._caught_up_at is None or not self._store.has_room(0):
             return 0
         start, size = self._caught_up_at
-        left = usage.segment_bytes - max(0, usage.count_unpacked_bytes_from(start) - size)
-        if left <= 0 or start < usage.starts[0]:
+        left = usage.segment_bytes - max(0, usage.original_bytes_from_index(start) - size)
+        if left <= 0 or start < usage.segment_first_indexes[0]:
             self._caught_up_at = None
             return 0
         return left
 
-    def usage(self) -> Usage:
+    def usage(self) -> NodeDiskUsage:
         """Return the current disk usage of the log and the index."""
         store = self._store
         starts, sizes = store.segment_sizes()
-        usage = Usage(
-            starts=starts,
+        usage = NodeDiskUsage(
+            segment_first_indexes=starts,
             sizes=sizes,
             segment_bytes=store.segment_bytes,
             reserve_bytes=store.reserve_bytes,
             index_bytes=store.index_bytes,
-            index_used=int(self._most),
-            saved=store.saved_bytes,
+            database_used_bytes=int(self._most),
+            packing_savings_by_segment=store.saved_bytes,
         )
         passing = self._temporary_bytes(usage)
-        return replace(usage, passing_bytes=passing) if passing else usage
+        return replace(usage, temporary_bytes=passing) if passing else usage
 
-    def held_bytes(self) -> int:
+    def used_and_reserved_bytes(self) -> int:
         """Return the disk space that the log and the index use or have reserved."""
         usage = self.usage()
         return (usage.allocated_disk_bytes if usage.sizes else 0) + usage.index_bytes

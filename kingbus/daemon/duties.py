@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.failover.reach import SourceReach
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.admin.failover.reach import SourceReachabilityMonitor
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.errors import KingbusError
-from kingbus.node.fitness import Access, Fitness
+from kingbus.node.fitness import SourceAccessLevel, VoterHealth
 from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.transport.transport import Transport
 
@@ -25,9 +25,10 @@ the source. The leader tries twice, so a source that only just answers causes no
 """
 
 
-class Duties:
+class LeaderFitnessChecker:
     """Checks whether this node and the other voters are fit to be the Raft leader: each needs disk
-    space, an undamaged log and access to the source servers. Implements `node.handover.Duties`.
+    space, an undamaged log and access to the source servers. Implements
+    `node.handover.LeaderFitnessChecker`.
     """
 
     def __init__(
@@ -35,7 +36,7 @@ class Duties:
         *,
         transport: Transport,
         room: DiskSpaceMonitor,
-        channels: ChannelView,
+        channels: AllChannelsView,
         damages: DamagedSegmentTracker,
     ) -> None:
         self._damages = damages
@@ -44,19 +45,23 @@ class Duties:
         self._channels = channels
         transport.register(FITNESS_CALL_METHOD, self._handle_call)
 
-    def troubles(self) -> set[str]:
+    def suspected_problems(self) -> set[str]:
         found = {
-            f"channel {name}" for name, each in self._active_sources().items() if each.is_in_doubt()
+            f"channel {name}"
+            for name, each in self._active_sources().items()
+            if each.may_have_lost_source_link()
         }
-        if self._damages.persist():
+        if self._damages.has_unrepairable_damage():
             found.add("damage")
         return found | {"space"} if self._room.reason else found
 
-    async def survey(self, voters: Collection[int]) -> tuple[Fitness, dict[int, Fitness]]:
-        others: dict[int, Fitness] = {}
+    async def query_voter_health(
+        self, voters: Collection[int]
+    ) -> tuple[VoterHealth, dict[int, VoterHealth]]:
+        others: dict[int, VoterHealth] = {}
 
         async def ask(member_id: int) -> None:
-            others[member_id] = await self._ask(member_id)
+            others[member_id] = await self._ask_peer_fitness(member_id)
 
         with trio.move_on_after(2 * SOURCE_ANSWER_SECONDS):
             async with trio.open_nursery() as nursery:
@@ -69,19 +74,21 @@ class Duties:
         semi_sync = frozenset(
             name for name, each in self._active_sources().items() if each.has_semi_sync
         )
-        own = Fitness(
-            is_full=bool(self._room.reason),
-            is_damaged=self._damages.persist(),
-            access=access,
-            semi_sync=semi_sync,
+        own = VoterHealth(
+            is_disk_full=bool(self._room.reason),
+            is_damaged=self._damages.has_unrepairable_damage(),
+            source_access_by_channel=access,
+            semi_sync_channels=semi_sync,
         )
         return own, others
 
-    def _active_sources(self) -> dict[str, SourceReach]:
+    def _active_sources(self) -> dict[str, SourceReachabilityMonitor]:
         reaches = {name: each.source.reach for name, each in self._channels.by_name().items()}
         return {name: each for name, each in reaches.items() if each.is_replication_enabled}
 
-    async def _check_source_access(self, member_id: int | None = None) -> dict[str, Access]:
+    async def _check_source_access(
+        self, member_id: int | None = None
+    ) -> dict[str, SourceAccessLevel]:
         """Check whether this member can reach each source server, and return the results by channel
         name.
 
@@ -90,11 +97,11 @@ class Duties:
         """
         found = {}
 
-        async def ask(name: str, reach: SourceReach) -> None:
+        async def ask(name: str, reach: SourceReachabilityMonitor) -> None:
             if member_id is None:
-                found[name] = await reach.access(SOURCE_ANSWER_SECONDS)
+                found[name] = await reach.measure_source_access(SOURCE_ANSWER_SECONDS)
             else:
-                found[name] = await reach.measure_old_member_access(
+                found[name] = await reach.measure_legacy_node_source_access(
                     member_id, SOURCE_ANSWER_SECONDS
                 )
 
@@ -103,20 +110,25 @@ class Duties:
                 nursery.start_soon(ask, name, reach)
         return found
 
-    async def _ask(self, member_id: int) -> Fitness:
+    async def _ask_peer_fitness(self, member_id: int) -> VoterHealth:
         try:
             reply = await self._transport.call(member_id, FITNESS_CALL_METHOD, repeatable=True)
         except KingbusError:
-            return Fitness()
+            return VoterHealth()
         if reply.status != 200:
-            return Fitness(access=await self._check_source_access(member_id))
+            return VoterHealth(source_access_by_channel=await self._check_source_access(member_id))
         said = json.loads(reply.body)
-        access = {name: Access(each) for name, each in said["access"].items()}
-        return Fitness(
-            is_full=said["is_full"], is_damaged=said.get("is_damaged", False), access=access
+        access = {name: SourceAccessLevel(each) for name, each in said["access"].items()}
+        return VoterHealth(
+            is_disk_full=said["is_full"],
+            is_damaged=said.get("is_damaged", False),
+            source_access_by_channel=access,
         )
 
     async def _handle_call(self, _caller: int, _body: bytes) -> bytes:
         access = await self._check_source_access()
-        faults = {"is_full": bool(self._room.reason), "is_damaged": self._damages.persist()}
+        faults = {
+            "is_full": bool(self._room.reason),
+            "is_damaged": self._damages.has_unrepairable_damage(),
+        }
         return json.dumps({**faults, "access": access}).encode()

@@ -13,24 +13,24 @@ from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.admin.http.tls import PortTls
 from kingbus.admin.service.operations import Operations
-from kingbus.daemon.side_tasks import SideTasks
-from kingbus.daemon.startup.options import Options
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
+from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.tls.admin_tls import AdminTls
 from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.open_files import PortLimits
+from kingbus.net.open_files import PortConnectionLimits
 from kingbus.net.sockets import bound_address
 from kingbus.pb.command_pb2 import Authentication
 
 
-class Endpoints:
+class HttpEndpoints:
     """Runs the HTTP servers of the admin API and the metrics, on sockets that are already
     listening.
     """
 
     def __init__(
         self,
-        options: Options,
+        options: NodeOptions,
         sockets: Sockets,
         tls: AdminTls | None,
         of_cluster: Callable[[], Awaitable[Authentication]] | None = None,
@@ -57,17 +57,21 @@ class Endpoints:
             return str(config.admin_url)
         return f"{config.admin_url.scheme}://{bound}"
 
-    def _port_tls(self, *, plain: bool = False) -> PortTls | None:
+    def _build_port_tls_settings(self, *, plain: bool = False) -> PortTls | None:
         tls = self._tls
         if tls is None:
             return None
-        return PortTls(context=lambda: tls.context, revoked=tls.revoked, plain=plain)
+        return PortTls(
+            context=lambda: tls.context,
+            get_revoked_certificates=tls.revoked,
+            allows_plain_http=plain,
+        )
 
     async def run(
         self,
         operations: Operations,
         refresh_metrics: Callable[[], Awaitable[None]],
-        tasks: SideTasks,
+        tasks: BackgroundTaskSupervisor,
         *,
         task_status: trio.TaskStatus[None],
     ) -> None:
@@ -77,7 +81,7 @@ class Endpoints:
 
         async def exposition() -> bytes:
             await refresh_metrics()
-            return metrics.exposition()
+            return metrics.render_prometheus_text()
 
         app = create_app(
             operations,
@@ -88,19 +92,22 @@ class Endpoints:
         prometheus = create_metrics_app(exposition, app)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
-                tasks.run, "audit", partial(operations.audit.keep, self._stop), self._stop
+                tasks.run,
+                "audit",
+                partial(operations.audit.retry_queued_lines_until_stopped, self._stop),
+                self._stop,
             )
             nursery.start_soon(
                 tasks.run, "history", partial(operations.history.run, self._stop), self._stop
             )
-            sockets, limits = self._sockets, PortLimits.now()
+            sockets, limits = self._sockets, PortConnectionLimits.for_current_process()
             limiter = ConnectionLimiter("admin", limits.admin)
             await nursery.start(
-                serve_http, app, sockets.admin, self._stop, limiter, self._port_tls()
+                serve_http, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings()
             )
             limiter = ConnectionLimiter("metrics", limits.metrics)
             # On loopback nobody can eavesdrop, and scrapers there need no certificates.
-            tls = self._port_tls(plain=bound_address(sockets.metrics).is_loopback)
+            tls = self._build_port_tls_settings(plain=bound_address(sockets.metrics).is_loopback)
             await nursery.start(serve_http, prometheus, sockets.metrics, self._stop, limiter, tls)
             task_status.started()
         self._stopped.set()
@@ -119,6 +126,6 @@ class Endpoints:
             token=credentials.token,
             read_token=credentials.read_token,
             hosts=hosts,
-            is_open=config.auth.is_open,
-            of_cluster=self._of_cluster,
+            skips_authentication=config.auth.is_open,
+            get_cluster_auth_settings=self._of_cluster,
         )

@@ -17,9 +17,9 @@ from kingbus.daemon.cluster_view import ClusterView
 from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import NoRoomError
-from kingbus.storage.layout import LOGINS_FROM_INDEX_FILE
-from kingbus.threads import Threads
+from kingbus.storage.errors import DiskFullError
+from kingbus.storage.layout import LOGIN_BARRIER_INDEX_FILE
+from kingbus.threads import BlockingCallRunner
 
 LOGIN_WAIT_SECONDS_MAX: Final = 2.0
 """How long a MySQL client's login waits for a lagging member to catch up, so that the password is
@@ -47,7 +47,7 @@ class AccountFreshness:
         view: ClusterView,
         directory: DataDirectory,
         *,
-        runner: Threads,
+        runner: BlockingCallRunner,
         is_disk_full: Callable[[], bool],
     ) -> None:
         self._node = node
@@ -55,7 +55,7 @@ class AccountFreshness:
         self._directory = directory
         self._runner = runner
         self._is_disk_full = is_disk_full
-        self._path = directory.path / LOGINS_FROM_INDEX_FILE
+        self._path = directory.path / LOGIN_BARRIER_INDEX_FILE
         self._started: float | None = None
         self._stored = node.status().committed
         self._noted = 0
@@ -105,8 +105,8 @@ class AccountFreshness:
         """
         node, announced = self._node, self._view.state().members
         if node.member_id in announced or node.leadership.is_ready or node.lag.was_answered:
-            return node.is_behind_members
-        return bool(announced) or node.is_behind_members
+            return node.is_behind_known_membership
+        return bool(announced) or node.is_behind_known_membership
 
     def _is_starting(self) -> bool:
         if self._node.lag.was_answered or not self._view.other_members():
@@ -118,7 +118,7 @@ class AccountFreshness:
 
     async def run(self) -> None:
         """While this member is far behind, save the Raft index that it must reach in
-        `LOGINS_FROM_INDEX_FILE`, so that logins keep waiting even after a restart.
+        `LOGIN_BARRIER_INDEX_FILE`, so that logins keep waiting even after a restart.
 
         The file is removed once the member has caught up. Runs until cancelled.
         """
@@ -127,9 +127,9 @@ class AccountFreshness:
             if self.is_far_behind():
                 needed = self._needed
                 if self._noted <= self._node.status().last_index < needed:
-                    with suppress(NoRoomError):
+                    with suppress(DiskFullError):
                         await self._runner(
-                            self._directory.write_file, LOGINS_FROM_INDEX_FILE, b"%d" % needed
+                            self._directory.write_file, LOGIN_BARRIER_INDEX_FILE, b"%d" % needed
                         )
                         self._noted = needed
             elif self._noted:

@@ -15,10 +15,10 @@ from kingbus.beat import next_aligned_time
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.ballast import Ballast
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.ballast import DiskBallastFile
+from kingbus.storage.errors import DiskFullError
 from kingbus.storage.log import LogStore
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -31,7 +31,9 @@ class DiskSpaceMonitor:
     database wait until space is freed. Implements `node.machine.DiskSpaceMonitor`.
     """
 
-    def __init__(self, *, store: LogStore, ballast: Ballast, runner: Threads) -> None:
+    def __init__(
+        self, *, store: LogStore, ballast: DiskBallastFile, runner: BlockingCallRunner
+    ) -> None:
         self._store = store
         self._ballast = ballast
         self._runner = runner
@@ -54,7 +56,7 @@ class DiskSpaceMonitor:
             return "the disk is full: it has no room for another segment file of the Raft log"
         return ""
 
-    async def wait_for_log_space(self, error: NoRoomError) -> None:
+    async def wait_for_log_space(self, error: DiskFullError) -> None:
         """Record that a write to the Raft log found the disk full, and pause before the caller
         retries.
         """
@@ -66,13 +68,13 @@ class DiskSpaceMonitor:
         await trio.sleep(POLL_SECONDS)
 
     @property
-    def takes_state(self) -> bool:
+    def has_space_for_state(self) -> bool:
         """Whether the disk has enough space to write the applied state to the database."""
         return self._ballast.is_held
 
     async def for_state(self) -> None:
         """Wait until the disk has enough free space to write the applied state to the database."""
-        while not self.takes_state:
+        while not self.has_space_for_state:
             await self._ballast_checked.wait()
 
     async def run(self, node: RaftDriver, changed: Callable[[], None]) -> None:
@@ -88,7 +90,7 @@ class DiskSpaceMonitor:
 
     async def _retry_ballast(self) -> None:
         try:
-            await self._runner(self._ballast.hold)
+            await self._runner(self._ballast.try_reserve_space)
         except KingbusError as error:
             _log.warning(
                 "the ballast file, which reserves disk space for emergencies, could not be written",
@@ -107,7 +109,7 @@ class DiskSpaceMonitor:
             return False
         self._reported = reason
         if reason:
-            _log.error(reason, hint=NoRoomError.hint)
+            _log.error(reason, hint=DiskFullError.hint)
         else:
             _log.info("the disk has room again")
         return True

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from kingbus import __version__, metrics
 from kingbus.admin.service.operations import Operations
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.tls.certificates import Certificates
 from kingbus.retention.purger import Purger
 from kingbus.state.promotion import PROMOTION_DONE, get_last_failover_time
@@ -12,23 +12,23 @@ from kingbus.storage.log import LogStore
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Gauges:
+class ScrapeTimeGauges:
     """Computes the metrics that are read from the node's objects at each scrape."""
 
     store: LogStore
-    operations: Operations
+    admin_operations: Operations
     certificates: Certificates
-    purger: Purger
-    channels: ChannelView
+    binlog_purger: Purger
+    channels: AllChannelsView
 
     def refresh(self) -> None:
         """Update the gauges from the node's current state."""
         metrics.STORAGE_BYTES.set(self.store.bytes_used)
         metrics.STORAGE_RESERVE_BYTES.set(self.store.reserve_bytes)
         metrics.BUILD_INFO.labels(__version__).set(1)
-        metrics.READY.set(self.operations.node.is_ready)
+        metrics.NODE_IS_READY.set(self.admin_operations.node.is_ready)
         self.certificates.show()
-        self.purger.show()
+        self.binlog_purger.show()
         metrics.REPLICA_LAG_SECONDS.clear()
         metrics.SOURCE_LAG_SECONDS.clear()
         metrics.SOURCE_PROMOTION_TIME.clear()

@@ -18,11 +18,11 @@ from kingbus.daemon.peer_entries import PeerEntries
 from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry
 from kingbus.state.command import head_bytes
-from kingbus.storage.damage import Damage
+from kingbus.storage.damage import SegmentDamage
 from kingbus.storage.errors import StorageError
 from kingbus.storage.live_repair import repair_segment
 from kingbus.storage.log import LogStore
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -40,18 +40,19 @@ not delay commits.
 
 @dataclass(slots=True, kw_only=True)
 class _RepairRetry:
-    """The schedule for retrying a failed repair of a log segment file: at the time `at`, or as soon
-    as a peer can supply the Raft entry with the index `missing`.
+    """The schedule for retrying a failed repair of a log segment file: at the time
+    `next_attempt_at`, or as soon as a peer can supply the Raft entry with the index
+    `missing_entry_index`.
 
     Retries are limited because each attempt scans the whole file.
     """
 
-    at: float = 0.0
-    missing: int = 0
+    next_attempt_at: float = 0.0
+    missing_entry_index: int = 0
     backoff: Backoff = field(default_factory=lambda: Backoff(*REPAIR_BACKOFF_SECONDS))
 
 
-class Healer:
+class LogSegmentRepairer:
     """Repairs corrupt segment files of the Raft log with entries fetched from other members. The
     caller must run `run` as a background task.
 
@@ -71,14 +72,14 @@ class Healer:
         self._peers = peers
         self._wake_writer = wake_writer
         self._record = record
-        self._runner = Threads(1)
+        self._runner = BlockingCallRunner(1)
         self._work = trio.Event()
 
     async def run(self) -> None:
         """Wait for reports of damage and repair the segments, until cancelled."""
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake)
-        retries: dict[Damage, _RepairRetry] = {}
+        retries: dict[SegmentDamage, _RepairRetry] = {}
         patrol_at = trio.current_time() + SEGMENT_CHECK_SECONDS
         try:
             while True:
@@ -91,7 +92,7 @@ class Healer:
                 for damage, retry in retries.items():
                     if all(each is not damage.segment for each, _ in self._store.closed_segments()):
                         self._wake_writer()
-                    elif await self._is_due(retry):
+                    elif await self._is_repair_retry_due(retry):
                         await self._try_segment_repair(damage, retry)
                 with trio.move_on_at(next_aligned_time(POLL_SECONDS) if retries else patrol_at):
                     await self._work.wait()
@@ -101,34 +102,40 @@ class Healer:
     def _wake(self) -> None:
         self._work.set()
 
-    async def _is_due(self, retry: _RepairRetry) -> bool:
-        if trio.current_time() >= retry.at:
+    async def _is_repair_retry_due(self, retry: _RepairRetry) -> bool:
+        if trio.current_time() >= retry.next_attempt_at:
             return True
-        return bool(retry.missing and await self._peers.fetch(retry.missing, retry.missing + 1))
+        return bool(
+            retry.missing_entry_index
+            and await self._peers.fetch(retry.missing_entry_index, retry.missing_entry_index + 1)
+        )
 
-    async def _try_segment_repair(self, damage: Damage, retry: _RepairRetry) -> None:
+    async def _try_segment_repair(self, damage: SegmentDamage, retry: _RepairRetry) -> None:
         def fetch(lo: int, hi: int) -> list[Entry]:
             if entries := trio.from_thread.run(self._peers.fetch, lo, hi):
                 return entries
-            retry.missing = lo
+            retry.missing_entry_index = lo
             raise StorageError(f"no other member has sent Raft entry {lo}, which the repair needs")
 
-        retry.missing = 0
+        retry.missing_entry_index = 0
         try:
             done = await self._runner(
                 repair_segment, self._store, damage.segment, fetch, head_bytes, _pause_scan
             )
         except KingbusError as error:
-            if str(error) != damage.obstacle:
+            if str(error) != damage.repair_failure_reason:
                 _log.error(
                     "a damaged Raft log file could not be repaired yet; the repair will be retried",
                     damage=damage.text,
                     reason=str(error),
                 )
-            damage.obstacle, retry.at = str(error), trio.current_time() + retry.backoff.next()
+            damage.repair_failure_reason, retry.next_attempt_at = (
+                str(error),
+                trio.current_time() + retry.backoff.next_delay(),
+            )
             # Allow reads of the damaged log file again, because the failed attempt may have
             # repaired a part of the file.
-            self._store.damages.allow_reads()
+            self._store.damages.clear_failed_reads()
             return
         if done is not None:
             _log.warning(

@@ -13,11 +13,11 @@ import trio
 from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, DrawnIdentity
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import version_needed
 
 VERSIONS_WAIT_SECONDS_MAX: Final = 15.0
-URGENT_WAIT_SECONDS_MAX: Final = 3.0
+URGENT_VERSIONS_WAIT_SECONDS_MAX: Final = 3.0
 """How long a new cluster's first leader waits for all members to publish their versions when a
 client already needs the server id or the cluster key. Otherwise the leader waits for
 `VERSIONS_WAIT_SECONDS_MAX`.
@@ -28,12 +28,12 @@ cluster's server id and UUID.
 """
 
 
-class IdentityDraw:
+class ServerIdentityGenerator:
     """Generates, on a new cluster's leader, the random number from which the cluster's MySQL server
     id and UUID are derived. Clients can wait until the number exists.
     """
 
-    def __init__(self, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
         self._led_at: float | None = None
@@ -53,14 +53,16 @@ class IdentityDraw:
             return False
         command = Command(drawn_identity=DrawnIdentity(number=1 + secrets.randbits(63)))
         members = [member.id for member in node.cluster]
-        if state.lowest_version(members) < version_needed(command):
+        if state.highest_common_format_version(members) < version_needed(command):
             # Generate no random server id, because a member with an older kingbus version would
             # still derive its server id from the cluster id, and the members would disagree.
             return True
         if self._led_at is None:
             self._led_at = trio.current_time()
         timeout = (
-            URGENT_WAIT_SECONDS_MAX if needs_key or self._is_needed else VERSIONS_WAIT_SECONDS_MAX
+            URGENT_VERSIONS_WAIT_SECONDS_MAX
+            if needs_key or self._is_needed
+            else VERSIONS_WAIT_SECONDS_MAX
         )
         if set(members) - set(state.members) and trio.current_time() < self._led_at + timeout:
             return False

@@ -17,9 +17,9 @@ from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
 from kingbus.daemon.disk import NodeDisk
 from kingbus.net.open_files import count_open_files, limit
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.retention.purger import Purger
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 POLL_SECONDS: Final = 10.0
 LATENCY_SAMPLES_MAX: Final = 30
@@ -33,7 +33,7 @@ fewer writes, a single outlier would distort the result.
 LATENCY_QUANTILE: Final = 0.99
 
 
-class Measures:
+class MachineResourceSampler:
     """Samples this machine's disk and open files in `run`. `directory` is the data directory."""
 
     def __init__(
@@ -44,8 +44,8 @@ class Measures:
         replicas_seconds: float,
         disk: NodeDisk,
         purger: Purger,
-        relays: Relays,
-        runner: Threads,
+        relays: RelayStateMachine,
+        runner: BlockingCallRunner,
     ) -> None:
         self._directory = directory
         self._reserve_bytes = reserve_bytes
@@ -61,21 +61,21 @@ class Measures:
     async def run(self) -> None:
         """Sample write latency, open files and free space every POLL_SECONDS, until cancelled."""
         while True:
-            self._writes.append(metrics.buckets(metrics.STORAGE_FSYNC_SECONDS))
+            self._writes.append(metrics.histogram_bucket_counts(metrics.STORAGE_FSYNC_SECONDS))
             self._open_files, self._free_bytes = await self._runner(
                 _measure_files_and_space, self._directory
             )
             await trio.sleep(POLL_SECONDS)
 
-    def now(self) -> MeasuresData:
+    def latest_measurements(self) -> MeasuresData:
         """Return the results of the latest measurement."""
         reach = self._purger.estimate_retention_seconds()
         return MeasuresData(
             open_files=self._open_files,
             open_files_max=limit(),
-            write_seconds=write_seconds(self._writes),
+            write_seconds=compute_p99_write_seconds(self._writes),
             reserve_bytes=self._reserve_bytes,
-            held_bytes=self._disk.held_bytes(),
+            held_bytes=self._disk.used_and_reserved_bytes(),
             free_bytes=self._free_bytes,
             reserve_seconds=None if reach is None else round(reach),
             replicas_for_seconds=round(self._replicas_seconds),
@@ -92,7 +92,7 @@ def _measure_files_and_space(directory: Path) -> tuple[int | None, int | None]:
     return count_open_files(), stats.f_bavail * stats.f_frsize
 
 
-def write_seconds(samples: Sequence[Mapping[float, int]]) -> float | None:
+def compute_p99_write_seconds(samples: Sequence[Mapping[float, int]]) -> float | None:
     """Return the 99th percentile of the write latency between the first and the last sample.
 
     Each sample is a cumulative histogram, which maps an upper bound in seconds to the number of

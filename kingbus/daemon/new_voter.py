@@ -13,14 +13,19 @@ from typing import NoReturn
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import BootstrapResult, ClusterQuery, forgotten, mark_data_lost
+from kingbus.node.bootstrap import (
+    BootstrapResult,
+    ClusterQuery,
+    emptied_directory_error,
+    mark_data_lost,
+)
 from kingbus.node.errors import NodeError
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import UNCONFIRMED_START_FILE
-from kingbus.threads import Threads
+from kingbus.storage.layout import UNCONFIRMED_EMPTY_LOG_FILE
+from kingbus.threads import BlockingCallRunner
 
 # While the cluster has no leader, the check for a lost data directory is retried at this interval.
 _RETRY_SECONDS = 1.0
@@ -41,15 +46,15 @@ class NewVoterCheck:
         directory: DataDirectory,
         *,
         node: RaftDriver,
-        relays: Relays,
-        runner: Threads,
+        relays: RelayStateMachine,
+        runner: BlockingCallRunner,
         passed: Callable[[], None],
         ask: ClusterQuery | None = None,
     ) -> None:
         self._identity = prepared.identity
         known = prepared.bootstrap or prepared.cluster.members
         self._others = [each for each in known if each.id != prepared.identity.member_id]
-        self._mark = directory.path / UNCONFIRMED_START_FILE
+        self._mark = directory.path / UNCONFIRMED_EMPTY_LOG_FILE
         self._directory = directory
         self._node = node
         self._relays = relays
@@ -81,8 +86,8 @@ class NewVoterCheck:
         self._passed()
 
     def _remove_unconfirmed_mark(self) -> None:
-        """Durably delete `UNCONFIRMED_START_FILE`, which marks a start with an empty data directory
-        that is not verified yet. Blocks.
+        """Durably delete `UNCONFIRMED_EMPTY_LOG_FILE`, which marks a start with an empty data
+        directory that is not verified yet. Blocks.
 
         This must happen before the member writes about itself to the Raft log, or the next start
         would take those entries as a sign of lost data.
@@ -111,4 +116,4 @@ class NewVoterCheck:
 
     async def _raise_data_lost(self, teller: str) -> NoReturn:
         await self._runner(mark_data_lost, self._directory)
-        raise forgotten(self._identity.name, teller, took_part_again=True)
+        raise emptied_directory_error(self._identity.name, teller, took_part_again=True)

@@ -39,10 +39,10 @@ import trio
 
 from kingbus import log
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
-from kingbus.daemon.configured.reconcile import reconcile
-from kingbus.daemon.reopening import Reopening
-from kingbus.daemon.startup.options import Options
-from kingbus.daemon.startup.signals import Stop
+from kingbus.daemon.configured.reconcile import run_reconcile_loop
+from kingbus.daemon.reopening import NodeReopenController
+from kingbus.daemon.startup.options import NodeOptions
+from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.supervisor import notify_service_manager
@@ -53,7 +53,7 @@ from kingbus.net.sockets import start_listening
 from kingbus.node.invitation import invite_absent_members
 from kingbus.node.raft_driver import Removed
 from kingbus.storage.errors import DamagedDatabaseError
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -80,10 +80,14 @@ class NodeProcess:
     """
 
     def __init__(
-        self, opened: OpenedNode, sockets: Sockets, runner: Threads, reopening: Reopening
+        self,
+        opened: OpenedNode,
+        sockets: Sockets,
+        runner: BlockingCallRunner,
+        reopening: NodeReopenController,
     ) -> None:
         self._options = opened.options
-        self._identity = opened.prepared.identity
+        self._identity = opened.bootstrap_result.identity
         self._relays = opened.relays
         self._database = opened.database
         self._reopening = reopening
@@ -106,12 +110,12 @@ class NodeProcess:
         """Stop the node's writer thread. Call this before closing the log. Blocks."""
         self._parts.consensus.writer.close()
 
-    def next_options(self) -> Options:
+    def options_for_reopening(self) -> NodeOptions:
         """Return the options with which to reopen this node, including reloaded passwords."""
         credentials = self._parts.control.reloading.latest or self._options.credentials
-        return replace(self._options, credentials=credentials, joining=None)
+        return replace(self._options, credentials=credentials, join_arguments=None)
 
-    async def run(self, stop: Stop) -> Removed | None:
+    async def run(self, stop: ShutdownRequest) -> Removed | None:
         """Run the node until SIGTERM or SIGINT arrives, the node is removed from the cluster, or
         its data files have to be replaced.
 
@@ -125,7 +129,7 @@ class NodeProcess:
                 raise
         return None
 
-    async def _run(self, stop: Stop) -> Removed | None:
+    async def _run(self, stop: ShutdownRequest) -> Removed | None:
         parts, retention, control = self._parts, self._parts.retention, self._parts.control
         tasks = control.side_tasks
         removed: Removed | None = None
@@ -160,9 +164,11 @@ class NodeProcess:
             )
             await nursery.start(control.reloading.run, stop, tasks)
             nursery.start_soon(
-                reconcile, parts.reconcile_steps(), parts.consensus.view.changed, tasks
+                run_reconcile_loop, parts.reconcile_steps(), parts.consensus.view.changed, tasks
             )
-            nursery.start_soon(parts.consensus.room.run, self._node, self._relays.notify)
+            nursery.start_soon(
+                parts.consensus.room.run, self._node, self._relays.notify_config_watchers
+            )
             nursery.start_soon(parts.new_voter.run)
             nursery.start_soon(self._watch_leadership)
             for name, task in self._side_tasks().items():
@@ -204,7 +210,7 @@ class NodeProcess:
             "freshness": self._parts.consensus.freshness.run,
             "span noter": retention.noter.run,
             "replica memory": partial(
-                retention.replica_memory.run, retention.purger.replicas.table
+                retention.replica_memory.run, retention.purger.replicas.list_replicas_to_save
             ),
             "neighbours": retention.neighbours.run,
             "measures": retention.measures.run,
@@ -220,7 +226,7 @@ class NodeProcess:
         return tasks
 
     async def _serve_peers(self, nursery: trio.Nursery) -> None:
-        opened, address = self._sockets.peer, self._options.peer_listen
+        opened, address = self._sockets.peer, self._options.peer_listen_address
         if opened is None or address is None:
             return
         start_listening(opened, address, what="peer-url")
@@ -238,7 +244,7 @@ class NodeProcess:
     async def _watch_leadership(self) -> None:
         while True:
             term = await self._node.leadership.wait_ready()
-            self._relays.notify()
+            self._relays.notify_config_watchers()
             await self._node.leadership.wait_lost(term)
 
     def _print_ready_line(self) -> None:

@@ -14,11 +14,11 @@ from kingbus import log
 from kingbus.beat import next_aligned_time
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.relay.pacing import compute_pause_seconds
-from kingbus.state.command import PACKED_SEGMENTS_VERSION, head_bytes
+from kingbus.state.command import MIN_VERSION_FOR_PACKED_SEGMENTS, head_bytes
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -39,7 +39,7 @@ class SegmentPacker:
     def __init__(self, store: LogStore, view: ClusterView) -> None:
         self._packing = Packing(store, head_bytes)
         self._view = view
-        self._runner = Threads(1)
+        self._runner = BlockingCallRunner(1)
         self._hurried = trio.Event()
         self._is_stuck = False
         self.is_catching_up = False
@@ -53,7 +53,7 @@ class SegmentPacker:
         """
         return not self._is_stuck and self._is_due()
 
-    def hurry(self) -> None:
+    def request_urgent_packing(self) -> None:
         """Start compacting log files immediately, because new Raft entries are waiting for disk
         space. During a catch-up, the usual throttling pauses are skipped too.
         """
@@ -85,11 +85,11 @@ class SegmentPacker:
         """
         view = self._view
         return (
-            self._packing.has_work(view.applied())
+            self._packing.has_segment_to_pack(view.applied())
             and (
                 view.knows_member_versions() or (self.is_catching_up and view.state().has_identity)
             )
-            and view.lowest_version() >= PACKED_SEGMENTS_VERSION
+            and view.common_log_version() >= MIN_VERSION_FOR_PACKED_SEGMENTS
         )
 
     async def _pack_in_thread(self) -> bool:
@@ -101,7 +101,7 @@ class SegmentPacker:
                 "a segment file of the Raft log could not be compacted", reason=error.explain()
             )
             return False
-        self._is_stuck = not has_more and self._packing.has_work(applied)
+        self._is_stuck = not has_more and self._packing.has_segment_to_pack(applied)
         return has_more
 
     def _pack_one_round(self, applied: int) -> bool:

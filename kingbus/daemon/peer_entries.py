@@ -9,7 +9,7 @@ from kingbus.daemon.cluster_view import ClusterView
 from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry, EntryType
 from kingbus.storage.log import LogStore
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
@@ -39,7 +39,7 @@ class PeerEntries:
         self._store = store
         self._transport = transport
         self._view = view
-        self._runner = Threads(1)
+        self._runner = BlockingCallRunner(1)
         self._last_helper = 0
         transport.register(ENTRIES_CALL_METHOD, self._handle_call)
 
@@ -53,12 +53,12 @@ class PeerEntries:
         members, up = self._transport.peer_names(), self._view.connected_members()
         for member in sorted(members, key=lambda each: (each not in up, each != self._last_helper)):
             with suppress(KingbusError, ValueError, struct.error):
-                if entries := _decode(await self._ask(member, lo, hi)):
+                if entries := _decode(await self._request_entries_from_peer(member, lo, hi)):
                     self._last_helper = member
                     return entries
         return []
 
-    async def _ask(self, member: int, lo: int, hi: int) -> bytes:
+    async def _request_entries_from_peer(self, member: int, lo: int, hi: int) -> bytes:
         answer = bytearray()
         for _ in range(REPLIES_PER_FETCH_MAX):
             request = _REQUEST_STRUCT.pack(lo, hi, len(answer))

@@ -10,7 +10,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.admin.status.examiner import ClusterHealthChecker
-from kingbus.daemon.site_gauge import export_answers
+from kingbus.daemon.site_gauge import export_status_summary_metrics
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 
 SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
@@ -43,10 +43,10 @@ class ProblemGauge:
             self._wanted_at = trio.current_time()
             self._wanted.set()
         elif trio.current_time() - self._wanted_at > RESULT_STALE_SECONDS:
-            metrics.PROBLEM.labels(
+            metrics.PROBLEM_COUNT.labels(
                 _STALE_PROBLEM_CODE, PROBLEM_KINDS_BY_CODE[_STALE_PROBLEM_CODE].severity
             ).set(1)
-            metrics.SITE_ANSWER.clear()
+            metrics.STATUS_SUMMARY_SEVERITY.clear()
         with trio.move_on_after(SCRAPE_WAIT_SECONDS_MAX):
             await self._done.wait()
 
@@ -65,11 +65,11 @@ class ProblemGauge:
             )
             examination = await self._examiner.examine()
             findings = examination.findings
-            export_answers(examination.report, findings, time.time())
+            export_status_summary_metrics(examination.report, findings, time.time())
             subjects = {(each.code, each.severity, each.subject) for each in findings}
             counts.update((code, severity) for code, severity, _ in subjects)
-            metrics.PROBLEM.clear()
+            metrics.PROBLEM_COUNT.clear()
             for labels, count in counts.items():
-                metrics.PROBLEM.labels(*labels).set(count)
+                metrics.PROBLEM_COUNT.labels(*labels).set(count)
             self._done.set()
             self._wanted, self._done = trio.Event(), trio.Event()

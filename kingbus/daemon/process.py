@@ -13,29 +13,29 @@ import trio
 
 from kingbus import log
 from kingbus.daemon.node_process import NodeProcess
-from kingbus.daemon.reopening import Reopening
-from kingbus.daemon.startup.options import Options, RefusedError
+from kingbus.daemon.reopening import NodeReopenController
+from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
 from kingbus.daemon.startup.replacement import (
-    ReplacedError,
-    holds_only_replaced_start,
+    MemberReplacedAtStartError,
+    has_only_failed_start_files,
     rejoin_instructions,
 )
-from kingbus.daemon.startup.signals import Stop
+from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import Sockets, check_replica_port_is_free, open_sockets
 from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.supervisor import is_supervised, notify_service_manager
 from kingbus.daemon.turns import LoopLatencyWatch
 from kingbus.errors import KingbusError
-from kingbus.net.idle_reads import IdleClock
+from kingbus.net.idle_reads import IdleReadingClock
 from kingbus.net.open_files import (
     REPLICA_CONNECTIONS_MAX,
-    PortLimits,
+    PortConnectionLimits,
     add_open_files_hint,
     raise_open_files_limit,
 )
 from kingbus.node.bootstrap import mark_removed
 from kingbus.node.errors import MemberRemovedError
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -45,10 +45,10 @@ systemd the status is 1, on which scripts rely.
 """
 
 
-def main(options: Options) -> int:
+def main(options: NodeOptions) -> int:
     """Run the node until it stops, and return the exit code. Raises KingbusErrors."""
     if sys.flags.optimize:
-        raise RefusedError(
+        raise StartRefusedError(
             "kingbus does not run under python -O, because its safety checks are assertions"
         )
     # Imported modules are never freed, so exclude them from garbage collection. `__main__` imported
@@ -57,15 +57,19 @@ def main(options: Options) -> int:
     gc.enable()
     config = options.config
     try:
-        log.configure(level=config.log_level, directory=config.log_dir)
+        log.configure_logging(level=config.log_level, directory=config.log_dir)
     except OSError as error:
-        raise RefusedError(f"log-dir {config.log_dir}: {error.strerror}") from error
-    for warning in (*config.warnings(), *config.retired(), *options.credentials.warnings()):
+        raise StartRefusedError(f"log-dir {config.log_dir}: {error.strerror}") from error
+    for warning in (
+        *config.warnings(),
+        *config.obsolete_setting_warnings(),
+        *options.credentials.warnings(),
+    ):
         _log.warning(warning)
-    stop, watch = Stop(), LoopLatencyWatch()
+    stop, watch = ShutdownRequest(), LoopLatencyWatch()
     with stop.handle_signals_outside_loop():
         try:
-            trio.run(_run, options, stop, clock=IdleClock(watch), instruments=[watch])
+            trio.run(_run, options, stop, clock=IdleReadingClock(watch), instruments=[watch])
         except BaseException as error:
             first = _first_error(error)
             add_open_files_hint(first)
@@ -89,7 +93,7 @@ def _first_error(error: BaseException) -> BaseException:
     return error
 
 
-async def _run(options: Options, stop: Stop) -> None:
+async def _run(options: NodeOptions, stop: ShutdownRequest) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(stop.catch_signals)
         await _start_and_run(options, stop)
@@ -99,29 +103,33 @@ async def _run(options: Options, stop: Stop) -> None:
 def _raise_open_files_limit() -> None:
     """Raise the limit of open files, and log if it still restricts the number of replicas."""
     limit = raise_open_files_limit()
-    replicas = PortLimits.within(limit).replicas.total
+    replicas = PortConnectionLimits.from_open_files_limit(limit).replicas.total
     if replicas < REPLICA_CONNECTIONS_MAX:
         _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
 
 
-async def _start_and_run(options: Options, stop: Stop) -> None:
-    runner = Threads(32)
+async def _start_and_run(options: NodeOptions, stop: ShutdownRequest) -> None:
+    runner = BlockingCallRunner(32)
     _raise_open_files_limit()
     with ExitStack() as stack:
         sockets = open_sockets(options, stack)
         await check_replica_port_is_free(options)
-        reopening = Reopening(options.config.data_dir)
+        reopening = NodeReopenController(options.config.data_dir)
         while not stop.requested.is_set():
             options = await _open_and_run_node(options, sockets, stop, runner, reopening)
 
 
 async def _open_and_run_node(
-    options: Options, sockets: Sockets, stop: Stop, runner: Threads, reopening: Reopening
-) -> Options:
+    options: NodeOptions,
+    sockets: Sockets,
+    stop: ShutdownRequest,
+    runner: BlockingCallRunner,
+    reopening: NodeReopenController,
+) -> NodeOptions:
     """Open the node, run it and close it. Return the options with which to reopen it."""
     with ExitStack() as stack:
         with sockets.duplicates() as lent:
-            with stop.starting() as starting:
+            with stop.new_startup_cancel_scope() as starting:
                 async with trio.open_nursery() as nursery:
                     if reopening.was_ready:
                         nursery.start_soon(notify_service_manager, stop.requested)
@@ -142,8 +150,8 @@ async def _open_and_run_node(
             removed = await node.run(stop)
         if removed is not None:
             await runner(partial(mark_removed, opened.directory, told_by=removed.told_by))
-            if await holds_only_replaced_start(options.config, opened.directory, runner):
-                raise ReplacedError(
+            if await has_only_failed_start_files(options.config, opened.directory, runner):
+                raise MemberReplacedAtStartError(
                     f"member {options.config.name} was replaced while this node started"
                 )
             sys.stderr.write(
@@ -151,4 +159,4 @@ async def _open_and_run_node(
             )
         # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)
-        return node.next_options()
+        return node.options_for_reopening()

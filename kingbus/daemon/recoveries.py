@@ -16,9 +16,9 @@ from kingbus.admin.recovery.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, Re
 from kingbus.daemon.channel import Channel
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.dump.request import STATE_ALL_SENT
-from kingbus.state.recoveries import recoveries
+from kingbus.state.recoveries import iter_recovery_users
 from kingbus.state.retention import RetentionClock
 
 FINISHED_LEASE_SECONDS: Final = 3600
@@ -39,7 +39,7 @@ class RecoveryLeases:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         operations: RecoveryOperations,
         channels: Callable[[], Mapping[str, Channel]],
     ) -> None:
@@ -66,9 +66,11 @@ class RecoveryLeases:
         for connection in connections:
             if connection.user not in users:
                 connection.scope.cancel()
-        left = set[str]().union(*(each.server.recovered for each in self._channels().values()))
+        left = set[str]().union(
+            *(each.server.finished_recovery_users for each in self._channels().values())
+        )
         now = self._calendar.now(time.time(), trio.current_time())
-        for user in list(recoveries(users)):
+        for user in list(iter_recovery_users(users)):
             dumps = {
                 connection.thread_id: connection.dump.progress.state == STATE_ALL_SENT
                 for connection in connections
@@ -94,7 +96,7 @@ class RecoveryLeases:
         if expires != user.expires:
             await self._operations.renew(user.name, expires)
         for channel in self._channels().values():
-            channel.server.recovered.discard(user.name)
+            channel.server.finished_recovery_users.discard(user.name)
         if is_served:
             self._served = self._served.union(dumps)
 

@@ -18,11 +18,11 @@ from kingbus.daemon.copy.download import StagedCopy
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.startup.start import OpenedNode, put_database_aside
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.install import install, trim
-from kingbus.storage.copy.staging import discard
+from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
+from kingbus.storage.copy.install import free_space_for_copy, install_copied_files
+from kingbus.storage.copy.staging import remove_staged_copy
 from kingbus.storage.directory import DataDirectory, remove_damaged_databases
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 from kingbus.storage.state_store import StateStore
 
 _log = log.get_logger("daemon")
@@ -44,14 +44,14 @@ period, so that a bad disk causes no endless restart loop.
 
 
 @dataclass(slots=True)
-class CopyCount:
+class PeerCopyAttempts:
     """Counts this member's attempts to install data files copied from a peer since the member last
     caught up, so that the attempts can be limited.
     """
 
-    installed: int = 0
-    failures: int = 0
-    is_trimmed: bool = False
+    installed_count: int = 0
+    failure_count: int = 0
+    was_log_trimmed: bool = False
     """Whether this member has deleted its index database to make space for a peer's data files, and
     has not installed those files yet.
     """
@@ -61,14 +61,16 @@ class CopyCount:
         """Whether this member has used up its attempts to copy a peer's data files, and must replay
         the remaining Raft log instead.
         """
-        return self.installed >= INSTALLED_COPIES_MAX or self.failures >= COPY_FAILURES_MAX
+        return (
+            self.installed_count >= INSTALLED_COPIES_MAX or self.failure_count >= COPY_FAILURES_MAX
+        )
 
     def count_installed_copy(self) -> None:
         """Count a successful installation of a peer's data files in place of this member's own Raft
         log and index database.
         """
-        self.installed += 1
-        self.is_trimmed = False
+        self.installed_count += 1
+        self.was_log_trimmed = False
 
     def count_log_trim(self) -> None:
         """Record that old local log files were deleted to make space for downloading a peer's data
@@ -78,18 +80,18 @@ class CopyCount:
         database, so the member must still be allowed to download the files that replace that
         database.
         """
-        if self.is_trimmed:
-            self.failures += 1
-        self.is_trimmed = True
+        if self.was_log_trimmed:
+            self.failure_count += 1
+        self.was_log_trimmed = True
 
     def count_failed_install(self) -> None:
         """Record a failed attempt to install a copy of a peer's files, or to trim the log for that
         copy.
         """
-        self.failures += 1
+        self.failure_count += 1
 
 
-class Reopening:
+class NodeReopenController:
     """Decides when to restart the node inside the running process, to replace a damaged database or
     to install data files copied from a peer. This object survives those restarts.
     """
@@ -106,14 +108,14 @@ class Reopening:
         self._staged: StagedCopy | None = None
         self._is_damaged = False
         self._donor = ""
-        self._copies = CopyCount()
+        self._copies = PeerCopyAttempts()
         self._damaged_at: deque[float] = deque(maxlen=DATABASE_REPLACEMENTS_MAX)
 
     def record_database_damage(self, opened: OpenedNode) -> None:
         """Record whether the node that was just opened found its database damaged."""
-        self._keeps_damage = opened.keeps_damage
-        if opened.prepared.path == "restart":
-            self.damage = opened.damage or self.damage
+        self._keeps_damage = opened.uses_damaged_database
+        if opened.bootstrap_result.path == "restart":
+            self.damage = opened.database_damage or self.damage
 
     def request_if_damaged(self, database: StateStore) -> bool:
         """Request an internal restart of the node to replace a damaged index database, unless the
@@ -125,10 +127,10 @@ class Reopening:
         is_hopeless = (
             len(times) == DATABASE_REPLACEMENTS_MAX and now < times[0] + REPLACEMENT_WINDOW_SECONDS
         )
-        if database.damage and not self._is_damaged and not is_hopeless:
-            _log.error("replacing the index", reason=database.damage)
+        if database.corruption_message and not self._is_damaged and not is_hopeless:
+            _log.error("replacing the index", reason=database.corruption_message)
             times.append(now)
-            self.damage, self._is_damaged, self._donor = database.damage, True, ""
+            self.damage, self._is_damaged, self._donor = database.corruption_message, True, ""
             self.wanted.set()
         return self._is_damaged
 
@@ -143,7 +145,7 @@ class Reopening:
         """
         while self._keeps_damage or not self.request_if_damaged(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
-                self._copies = CopyCount()
+                self._copies = PeerCopyAttempts()
                 if self.damage:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
                     record(f"the member repaired its damaged index database: replaced it by {how}")
@@ -171,7 +173,7 @@ class Reopening:
         if self._staged is not None:
             self._install_staged_copy(self._staged)
             if self._copies.is_exhausted:
-                discard(self._data_dir)
+                remove_staged_copy(self._data_dir)
         self._staged, self._is_damaged = None, False
         self.wanted = trio.Event()
 
@@ -179,18 +181,20 @@ class Reopening:
         with DataDirectory.open_existing(self._data_dir) as directory:
             try:
                 if staged.needs_trim:
-                    trim(directory, staged.offer)
+                    free_space_for_copy(directory, staged.offered_files)
                     self._copies.count_log_trim()
                     _log.info(
                         "deleted log files with purged history, to make room for a copy of a "
                         "peer's data files"
                     )
                 else:
-                    install(directory, staged.offer)
+                    install_copied_files(directory, staged.offered_files)
                     self._copies.count_installed_copy()
-                    _log.info("copy installed", donor=staged.donor, index=staged.offer.applied)
+                    _log.info(
+                        "copy installed", donor=staged.donor, index=staged.offered_files.applied
+                    )
                     self._donor = staged.donor
-            except (StaleOfferError, UnfitOfferError, NoRoomError) as error:
+            except (StaleCopyManifestError, UnusableDonorError, DiskFullError) as error:
                 self._copies.count_failed_install()
                 _log.warning(
                     "the data files copied from a peer could not be installed", reason=str(error)

@@ -19,13 +19,13 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.log import LogStore
 
 POLL_SECONDS: Final = 0.5
-SPARE_SEGMENTS: Final = 3
+UNTHROTTLED_FREE_SEGMENTS_MIN: Final = 3
 """Writes to the Raft log are not delayed while `reserve-data-size` has room for this many segment
 files: one new segment, its compacted copy, and one for the growth of the index database.
 """
 
 
-class Replay:
+class CatchUpThrottle:
     """Delays writes to the Raft log that would exceed `reserve-data-size` while this member catches
     up with the leader.
 
@@ -46,22 +46,25 @@ class Replay:
         """
         node, store = self._node, self._store
         self._detect_catch_up()
-        if store.spare_bytes - size >= SPARE_SEGMENTS * store.segment_bytes:
+        if (
+            store.unused_disk_budget_bytes - size
+            >= UNTHROTTLED_FREE_SEGMENTS_MIN * store.segment_bytes
+        ):
             return False
         if store.segment_sizes()[1][-1] + size < store.segment_bytes:
             # Do not wait, because the bytes fit into the active segment file, which is already
             # allocated.
             return False
-        cannot_apply = node.gate.is_copying or bool(store.damage)
+        cannot_apply = node.gate.is_copying or bool(store.corruption_message)
         if (cannot_apply or node.known_commit <= store.last_index()) and store.has_room(size):
             # Do not delay the write. This member is not working through a backlog, so a commit at
             # the source may be waiting for this Raft entry.
             return False
         if self._packer.is_catching_up:
-            self._packer.hurry()
+            self._packer.request_urgent_packing()
             if self._packer.will_free_space():
                 return True
-        return node.backlog > 0 or node.is_to_be_cut
+        return node.unapplied_entry_count > 0 or node.is_to_be_cut
 
     async def run(self) -> None:
         """Keep the disk accounting and the segment packer informed of whether this member is
@@ -78,7 +81,9 @@ class Replay:
 
     def _detect_catch_up(self) -> bool:
         node = self._node
-        is_behind = node.known_commit - node.applied > FAR_BEHIND_ENTRIES or node.is_behind_members
+        is_behind = (
+            node.known_commit - node.applied > FAR_BEHIND_ENTRIES or node.is_behind_known_membership
+        )
         if not is_behind or node.leadership.is_ready:
             return False
         if not self._packer.is_catching_up:

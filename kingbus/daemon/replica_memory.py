@@ -20,7 +20,7 @@ from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.layout import REPLICA_POSITIONS_FILE
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -28,7 +28,7 @@ LAST_SEEN_PRECISION_SECONDS: Final = 60
 """The precision with which each replica's last-seen time is saved to disk. While replicas are
 connected, the file is therefore rewritten only once in this period.
 """
-REPLICAS_PER_PAUSE: Final = 100
+REPLICAS_PER_CHECK_INTERVAL: Final = 100
 """The list of known replicas is checked for changes less often as it grows: the pause gets one
 interval longer for each this many replicas. A thousand replicas thus cost no more CPU time than a
 hundred.
@@ -39,7 +39,7 @@ is thus never mistaken for a connected replica, however quick the restart was.
 """
 
 
-class ReplicaMemory:
+class KnownReplicasFile:
     """Saves the list of known replicas and their binlog positions to a file, and loads the list
     after a restart.
 
@@ -51,7 +51,7 @@ class ReplicaMemory:
         directory: DataDirectory,
         *,
         cluster_id: int,
-        runner: Threads,
+        runner: BlockingCallRunner,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._directory = directory
@@ -87,10 +87,12 @@ class ReplicaMemory:
     async def run(self, table: Callable[[], Sequence[ReplicaRetentionNeed]]) -> None:
         """Write the table of replicas to its file whenever it has changed, until cancelled."""
         while True:
-            await trio.sleep(REPLICA_CHECK_SECONDS * (1 + len(self._written) // REPLICAS_PER_PAUSE))
-            await self.keep(table())
+            await trio.sleep(
+                REPLICA_CHECK_SECONDS * (1 + len(self._written) // REPLICAS_PER_CHECK_INTERVAL)
+            )
+            await self.save_if_changed(table())
 
-    async def keep(self, needs: Sequence[ReplicaRetentionNeed]) -> None:
+    async def save_if_changed(self, needs: Sequence[ReplicaRetentionNeed]) -> None:
         """Write the table of replicas to its file if it has changed. A failure is only logged."""
         now = self._clock()
         content = [

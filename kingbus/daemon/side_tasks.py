@@ -69,7 +69,7 @@ class _Failure:
     backoff: Backoff
 
 
-class SideTasks:
+class BackgroundTaskSupervisor:
     """Runs the background tasks that commits do not depend on, restarts them after a failure, and
     reports each failure under the task's name.
     """
@@ -94,14 +94,14 @@ class SideTasks:
         return None
 
     @contextmanager
-    def attempt(self, name: str) -> Iterator[None]:
+    def catch_task_failure(self, name: str) -> Iterator[None]:
         """Catch an error in the block and report it as a problem, unless the error is fatal."""
         try:
             yield
         except Exception as error:  # noqa: BLE001 - as above
             self._record_failure(name, error)
 
-    def is_due(self, name: str) -> bool:
+    def is_backoff_over(self, name: str) -> bool:
         """Return whether the task `name` may run, because it is not backing off after a failure."""
         return name not in self._failures or trio.current_time() >= self._failures[name].retry_at
 
@@ -117,7 +117,7 @@ class SideTasks:
             error = error.exceptions[0]
         self._failures[name] = _Failure(
             reason=escape_and_truncate(f"{type(error).__name__}: {error}", REASON_CHARACTERS_MAX),
-            retry_at=now + backoff.next(),
+            retry_at=now + backoff.next_delay(),
             backoff=backoff,
         )
 

@@ -10,8 +10,13 @@ from typing import Final, Literal
 from kingbus import metrics
 from kingbus.health.checks.finding import Finding
 from kingbus.health.quorum import Quorum
-from kingbus.health.report import Report
-from kingbus.health.site import SEVERITIES, SUCCESSOR, Site, summarize_channels
+from kingbus.health.report import ClusterHealthReport
+from kingbus.health.site import (
+    SEVERITIES,
+    SUCCESSOR_FITNESS_LABEL,
+    ChannelServersSummary,
+    summarize_channels,
+)
 from kingbus.health.status_rows import receiver_status_by_channel
 
 StatusQuestion = Literal["primary", "commits", "successor", "guards"]
@@ -23,19 +28,21 @@ apply. All other values are indexes into `SEVERITIES`.
 UNKNOWN_ANSWER_TEXT: Final = "unknown"
 
 
-def export_answers(report: Report, findings: Sequence[Finding], now: float) -> None:
+def export_status_summary_metrics(
+    report: ClusterHealthReport, findings: Sequence[Finding], now: float
+) -> None:
     """Export the summary lines of `kingbus status` as the metric `kingbus_site_answer`.
 
     All series are replaced, so that none remains for a former primary or a removed channel.
     """
     answers = compute_status_answers(report, findings, now)
-    metrics.SITE_ANSWER.clear()
+    metrics.STATUS_SUMMARY_SEVERITY.clear()
     for (channel, question), (text, value) in answers.items():
-        metrics.SITE_ANSWER.labels(channel, question, text).set(value)
+        metrics.STATUS_SUMMARY_SEVERITY.labels(channel, question, text).set(value)
 
 
 def compute_status_answers(
-    report: Report, findings: Sequence[Finding], now: float
+    report: ClusterHealthReport, findings: Sequence[Finding], now: float
 ) -> Mapping[tuple[str, StatusQuestion], tuple[str, int]]:
     """Return a short text and a metric value for each summary line of `kingbus status`.
 
@@ -66,7 +73,7 @@ def compute_status_answers(
     return answers
 
 
-def _short_text(site: Site, question: StatusQuestion) -> str:
+def _short_text(site: ChannelServersSummary, question: StatusQuestion) -> str:
     """Return one summary line of `kingbus status` as a short metric label, without the explanation
     that follows the colon.
 
@@ -76,5 +83,7 @@ def _short_text(site: Site, question: StatusQuestion) -> str:
     text = site[question]["text"].partition(": ")[0]
     if question != "successor" or text == UNKNOWN_ANSWER_TEXT:
         return text
-    chosen = (row["address"] for row in site["instances"] if row["fitness"] == SUCCESSOR)
+    chosen = (
+        row["address"] for row in site["instances"] if row["fitness"] == SUCCESSOR_FITNESS_LABEL
+    )
     return next(chosen, text if site[question]["severity"] == "ok" else "nobody")

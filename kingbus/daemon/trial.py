@@ -19,7 +19,7 @@ TRIAL_WARNING_TEXT: Final = (
 )
 
 
-def place_of(archive: ArchiveSection | None) -> str:
+def normalize_archive_location(archive: ArchiveSection | None) -> str:
     """Return an archive's location in a normalized form, or "" if there is no archive."""
     if archive is None:
         return ""
@@ -37,20 +37,20 @@ def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> Non
     """
     path = data_dir / RESTORED_FILE
     if archive is not None:
-        replace_file(path, f"{place_of(archive)}\n".encode(), mode=0o640)
+        replace_file(path, f"{normalize_archive_location(archive)}\n".encode(), mode=0o640)
     elif path.exists():
         path.unlink()
         sync_directory(data_dir)
 
 
-def begins_trial(data_dir: Path, archive: ArchiveSection | None) -> bool:
+def starts_as_trial_restore(data_dir: Path, archive: ArchiveSection | None) -> bool:
     """Return whether a restored data directory starts as a test copy (a trial) instead of replacing
     the original cluster. Blocks.
 
     It is a trial if `archive` is not the archive from which the directory was restored.
     """
     path = data_dir / RESTORED_FILE
-    if path.exists() and path.read_text().strip() == place_of(archive):
+    if path.exists() and path.read_text().strip() == normalize_archive_location(archive):
         # This cluster writes to the archive from which it was restored, so it replaces the original
         # cluster. Delete the restore marker, so that a later change of the archive's location does
         # not turn it into a test restore.

@@ -31,7 +31,7 @@ class LoopLatencyWatch(trio.abc.Instrument):
         """Record the duration of the iteration of the event loop that has just ended."""
         seconds = self._clock() - self._began
         if seconds >= RECORDED_ITERATION_SECONDS_MIN:
-            metrics.LOOP_TURN_SECONDS.observe(seconds)
+            metrics.LOOP_ITERATION_SECONDS.observe(seconds)
         if seconds > self._longest:
             self._longest = seconds
-            metrics.LOOP_TURN_LONGEST_SECONDS.set(seconds)
+            metrics.LOOP_ITERATION_LONGEST_SECONDS.set(seconds)

@@ -16,7 +16,7 @@ from kingbus.inputs.table_patterns import TablePatterns, is_schema_change_copy
 _GHOST_CHANGELOG_PATTERN: Final = re.compile(r"_(.+)_ghc", re.DOTALL)
 
 
-class WithChangelogTables(TablePatterns):
+class PatternsWithGhostChangelogs(TablePatterns):
     """Table patterns that also match gh-ost's changelog table of each table that they name."""
 
     __slots__ = ()

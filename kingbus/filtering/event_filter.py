@@ -24,16 +24,21 @@ from kingbus.binlog.table_map import (
 )
 from kingbus.filtering import kinds
 from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
-from kingbus.filtering.outbox import NeedsGtidsError, Outbox, UnfilterableError, WrongTablesError
+from kingbus.filtering.outbox import (
+    FilteredPacketBuffer,
+    FilterRequiresGtidsError,
+    TableListMustChangeError,
+    UnfilterableError,
+)
 from kingbus.filtering.savepoints import SAVEPOINTS_MAX, SavepointRenamer
-from kingbus.filtering.statements import Action, FilterDecision, StatementFilter
+from kingbus.filtering.statements import FilterAction, FilterDecision, StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import (
-    Query,
+    QueryEvent,
     TransactionBoundary,
     build_minimal_query_body,
     classify_boundary_statement,
-    completed_xid,
+    get_completed_xa_id,
 )
 
 HELD_STATEMENT_BYTES_MAX: Final = 16 << 20
@@ -50,7 +55,7 @@ _HeldEvent = tuple[bytes, int]
 """An event that the filter holds back, together with the binlog position of its end."""
 
 
-class NeedsEarlierLogError(Exception):
+class TriggerHistoryNeededError(Exception):
     """The table filter cannot decide about a statement until it knows which triggers and views
     earlier binlog events have created.
 
@@ -65,7 +70,7 @@ def is_table_allowed(patterns: TablePatterns, table_map: BytesLike) -> bool:
     if patterns.matches(database, table):
         return True
     if reason := patterns.case_error(database, table):
-        raise WrongTablesError(reason)
+        raise TableListMustChangeError(reason)
     return False
 
 
@@ -81,11 +86,11 @@ class EventFilter:
     MalformedEventError for a corrupt event.
     """
 
-    def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
+    def __init__(self, patterns: TablePatterns, out: FilteredPacketBuffer) -> None:
         self._patterns = patterns
         self.statements = StatementFilter(patterns)
-        # This records that the filter has already raised `NeedsEarlierLogError` to have earlier
-        # triggers looked up. One lookup is enough.
+        # This records that the filter has already raised `TriggerHistoryNeededError` to have
+        # earlier triggers looked up. One lookup is enough.
         self._has_asked = False
         self._out = out
         self.is_begun = False
@@ -146,13 +151,14 @@ class EventFilter:
         """Record that the following events are decompressed from the TRANSACTION_PAYLOAD event
         between the binlog positions `start` and `end`.
 
-        Raises NeedsGtidsError if the replica tracks its position by adding up event lengths.
+        Raises FilterRequiresGtidsError if the replica tracks its position by adding up event
+        lengths.
         """
         if self._out.pads:
-            raise NeedsGtidsError("it is compressed")
+            raise FilterRequiresGtidsError("it is compressed")
         self._payload, self._payload_log_pos = range(start, end), 0
 
-    def take(self, event: BytesLike, size: int, end: int) -> None:
+    def filter_event(self, event: BytesLike, size: int, end: int) -> None:
         """Filter the next binlog event, which has `size` bytes and ends at the binlog position
         `end`.
 
@@ -199,7 +205,7 @@ class EventFilter:
             first_end = self._payload.start + len(event) + self._out.crc_bytes
             log_pos = self._payload_log_pos = self._payload_log_pos or min(first_end, end - 1)
             self._out.has_grown = True
-        self._out.begin(event, size or len(event), end, log_pos)
+        self._out.add_event_start(event, size or len(event), end, log_pos)
 
     # The following methods handle the events that begin and end a transaction.
 
@@ -258,12 +264,12 @@ class EventFilter:
         self._xa, self._xid, self.is_empty = None, b"", False
 
     def _handle_boundary_query(
-        self, query: Query, text: bytes, end: int, frame: TransactionBoundary
+        self, query: QueryEvent, text: bytes, end: int, frame: TransactionBoundary
     ) -> None:
-        event = query.as_frame(pads=self._out.pads)
+        event = query.encode_without_names(pads=self._out.pads)
         if self._out.is_for_mysql and text.startswith(_XA_START):
             self._xa, self._xid = [], text.removeprefix(_XA_START)
-        if self.emptied.pop(completed_xid(text), False):
+        if self.emptied.pop(get_completed_xa_id(text), False):
             self._emit_empty_transaction(event, end)
         else:
             self._emit_boundary_event(event, end, frame)
@@ -300,7 +306,7 @@ class EventFilter:
                 # statement's last allowed event. So set its STMT_END flag now, and send any further
                 # allowed rows as a new statement.
                 self._add(_with_statement_end(event[:ROW_EVENT_BODY_OFFSET]), end, size)
-                self._out.more(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
+                self._out.add_event_continuation(memoryview(event)[ROW_EVENT_BODY_OFFSET:])
                 self._ended_early = True
         if is_last:
             self._end_statement()
@@ -315,7 +321,7 @@ class EventFilter:
             self._rows = None
         if self._ended_early:
             if self._out.stamps:
-                raise NeedsGtidsError(
+                raise FilterRequiresGtidsError(
                     "the transaction has a row of 16 MiB or more among rows of filtered-out tables"
                 )
             self._maps_sent, self._ended_early, self._out.has_grown = 0, False, True
@@ -332,18 +338,20 @@ class EventFilter:
     # The following methods filter QUERY events, which contain SQL statements.
 
     def _handle_query(self, event: BytesLike, end: int) -> None:
-        query = Query.decode(event)
+        query = QueryEvent.decode(event)
         text, pads = query.text(), self._out.pads
         if frame := classify_boundary_statement(text):
             self._handle_boundary_query(query, text, end, frame)
             return
         verdict = self._judge_statement(query, text)
-        if verdict.assumes_no_trigger and not self._has_asked:
+        if verdict.assumes_table_has_no_trigger and not self._has_asked:
             self._has_asked = True
-            raise NeedsEarlierLogError
-        if verdict.action is Action.REFUSE:
-            raise (WrongTablesError if verdict.is_lasting else UnfilterableError)(verdict.reason)
-        if verdict.action is Action.DROP:
+            raise TriggerHistoryNeededError
+        if verdict.action is FilterAction.REFUSE:
+            raise (TableListMustChangeError if verdict.is_unsafe_to_skip else UnfilterableError)(
+                verdict.reason
+            )
+        if verdict.action is FilterAction.DROP:
             self._end_statement()
             if not self.is_begun:
                 self._emit_empty_transaction(event, end)
@@ -354,13 +362,13 @@ class EventFilter:
             raise UnfilterableError(
                 "the transaction has a statement with more than 16 MiB of variables"
             )
-        if verdict.action is Action.REPLACE and query.has_failed:
+        if verdict.action is FilterAction.REPLACE and query.has_failed:
             raise UnfilterableError(
                 "the transaction has a statement that failed in part, and names tables outside "
                 "the filter"
             )
-        changed = query.as_statement(
-            verdict.text if verdict.action is Action.REPLACE else None,
+        changed = query.encode_with_statement(
+            verdict.text if verdict.action is FilterAction.REPLACE else None,
             database=query.database if verdict.database is None else verdict.database.encode(),
             pads=pads,
         )
@@ -373,10 +381,10 @@ class EventFilter:
         if len(changed) > len(event):
             self._handle_longer_statement()
 
-    def _judge_statement(self, query: Query, text: bytes) -> FilterDecision:
-        if renamed := self._savepoints.renamed(text, query.sql_mode):
-            return FilterDecision(Action.REPLACE, text=renamed, database="")
-        return self.statements.judge(query, text, self._out.server_version)
+    def _judge_statement(self, query: QueryEvent, text: bytes) -> FilterDecision:
+        if renamed := self._savepoints.rewrite_savepoint_statement(text, query.sql_mode):
+            return FilterDecision(FilterAction.REPLACE, text=renamed, database="")
+        return self.statements.decide_on_query_event(query, text, self._out.server_version)
 
     def _emit_empty_transaction(self, event: BytesLike, end: int) -> None:
         """Output an empty transaction in place of a filtered-out statement, such as DDL, that had
@@ -414,7 +422,7 @@ class EventFilter:
             self._out.record_overrun()
             self._out.mark_transaction_complete()
         elif self._out.stamps:
-            raise NeedsGtidsError(
+            raise FilterRequiresGtidsError(
                 "the transaction has a statement that gets longer when the table filter rewrites it"
             )
         else:

@@ -35,34 +35,34 @@ class UnfilterableError(KingbusError):
     """
 
 
-class NeedsGtidsError(UnfilterableError):
+class FilterRequiresGtidsError(UnfilterableError):
     """Filtering makes a transaction longer, so a replica that uses file and position would resume
     at a wrong position. The replica must use GTIDs.
     """
 
 
-class WrongTablesError(UnfilterableError):
+class TableListMustChangeError(UnfilterableError):
     """The table filter refuses a transaction that must not be skipped either, because the replica
     would then miss later changes. The message says how to change `--tables`.
     """
 
 
-class NoEventThereError(KingbusError):
+class InvalidStartPositionError(KingbusError):
     """A replica with a table filter asked to start at a binlog position that is not an event
     boundary. Only replicas that compute their position from event lengths get this error.
     """
 
 
 @dataclass(frozen=True, slots=True)
-class Packets:
+class FilteredPackets:
     """A run of MySQL packets with filtered binlog events, whose sequence numbers are not filled in
-    yet. `end` is the client's binlog position after the last packet.
+    yet. `end_position` is the client's binlog position after the last packet.
     """
 
     data: memoryview
     offsets: NDArray[np.int64]
-    end: int
-    begins_in_event: bool = False
+    end_position: int
+    continues_split_event: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +87,9 @@ def build_filler_event(size: int, end: int, *, server_id: int, crc: bool) -> byt
     )
 
 
-class Outbox:
-    """Buffers the binlog events that passed the table filter as MySQL packets, until `take` returns
-    them.
+class FilteredPacketBuffer:
+    """Buffers the binlog events that passed the table filter as MySQL packets, until
+    `drain_packets` returns them.
 
     Events that end at or before the binlog position `start` are left out. With `pads`, filler
     events replace the bytes that were filtered out. With `stamps`, each event's `log_pos` is filled
@@ -117,7 +117,7 @@ class Outbox:
         """
         self.size = 0
         """The total size in bytes of the packets in this buffer, not counting filler events."""
-        self._items: list[tuple[bytearray, int] | range | Packets | PositionOverrun] = []
+        self._items: list[tuple[bytearray, int] | range | FilteredPackets | PositionOverrun] = []
         # This many buffered items belong to complete transactions, and are kept if the current
         # transaction is refused.
         self._whole = 0
@@ -131,7 +131,7 @@ class Outbox:
         """Add a binlog event to the output, and compute its checksum. `event` has no checksum, and
         `end` is the binlog position at which the original event ends.
         """
-        self.begin(event, len(event), end, log_pos)
+        self.add_event_start(event, len(event), end, log_pos)
 
     def add_unchanged(self, event: BytesLike, end: int) -> None:
         """Add an event that already has its checksum."""
@@ -139,9 +139,11 @@ class Outbox:
         self.add(event, end, _U32.unpack_from(event, _LOG_POS_AT)[0])
         self.crc_bytes = crc_bytes
 
-    def begin(self, part: BytesLike, size: int, end: int, log_pos: int | None = None) -> None:
+    def add_event_start(
+        self, part: BytesLike, size: int, end: int, log_pos: int | None = None
+    ) -> None:
         """Add the first part of a binlog event of `size` bytes to the output. The caller passes the
-        remaining bytes to `more`.
+        remaining bytes to `add_event_continuation`.
 
         `end` is the binlog position at which the original event ends.
         """
@@ -157,10 +159,10 @@ class Outbox:
         self._packet = bytearray(PACKET_HEADER_BYTES + 1) + head
         self._left, self._crc, self._end = size - HEADER_BYTES, crc32(head), end
         self._is_continued = False
-        self.more(memoryview(part)[HEADER_BYTES:])
+        self.add_event_continuation(memoryview(part)[HEADER_BYTES:])
 
-    def more(self, part: memoryview) -> None:
-        """Append the next bytes of the binlog event that `begin` has started.
+    def add_event_continuation(self, part: memoryview) -> None:
+        """Append the next bytes of the binlog event that `add_event_start` has started.
 
         Do nothing if no event is in progress. Bytes beyond the event's size are ignored.
         """
@@ -193,7 +195,7 @@ class Outbox:
         if self._is_continued or len(packet) > OUTPUT_CHUNK_BYTES:
             offsets = np.zeros(1, np.int64)
             self._items.append(
-                Packets(memoryview(packet), offsets, self.position, self._is_continued)
+                FilteredPackets(memoryview(packet), offsets, self.position, self._is_continued)
             )
         else:
             self._items.append((packet, self.position))
@@ -203,7 +205,7 @@ class Outbox:
         if len(gap) >= HEADER_BYTES + self.crc_bytes:
             self._items.append(gap)
         elif gap.start != position and self.position < self.start:
-            raise NoEventThereError(
+            raise InvalidStartPositionError(
                 "no event starts at the binlog position that the replica requested"
             )
 
@@ -220,12 +222,12 @@ class Outbox:
         """
         self._whole = len(self._items)
 
-    def withdraw(self) -> None:
+    def discard_open_transaction(self) -> None:
         """Discard the events of the open transaction that have not been taken yet."""
         del self._items[self._whole :]
         self._packet = bytearray()
 
-    def take(self) -> Iterator[Packets | PositionOverrun]:
+    def drain_packets(self) -> Iterator[FilteredPackets | PositionOverrun]:
         """Yield and remove everything that was added, joining small packets into chunks."""
         run: list[bytearray] = []
         size = end = 0
@@ -242,7 +244,9 @@ class Outbox:
         if run:
             yield _join_packets(run, end)
 
-    def _drain_with_fillers(self) -> Iterator[tuple[bytearray, int] | Packets | PositionOverrun]:
+    def _drain_with_fillers(
+        self,
+    ) -> Iterator[tuple[bytearray, int] | FilteredPackets | PositionOverrun]:
         items, self._items, self._whole, self.size = self._items, [], 0, 0
         for item in items:
             if not isinstance(item, range):
@@ -258,6 +262,6 @@ class Outbox:
                 yield bytearray(_U32.pack(size + 1) + b"\0" + event), at
 
 
-def _join_packets(packets: list[bytearray], end: int) -> Packets:
+def _join_packets(packets: list[bytearray], end: int) -> FilteredPackets:
     offsets = np.fromiter(accumulate(map(len, packets), initial=0), np.int64, len(packets))
-    return Packets(memoryview(b"".join(packets)), offsets, end)
+    return FilteredPackets(memoryview(b"".join(packets)), offsets, end)

@@ -23,9 +23,13 @@ from kingbus.filtering.event_filter import (
     is_table_allowed,
 )
 from kingbus.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
-from kingbus.filtering.outbox import Packets, UnfilterableError
+from kingbus.filtering.outbox import FilteredPackets, UnfilterableError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.statements.query_events import Query, TransactionBoundary, classify_boundary_statement
+from kingbus.statements.query_events import (
+    QueryEvent,
+    TransactionBoundary,
+    classify_boundary_statement,
+)
 
 PACKET_EVENT_OFFSET: Final = PACKET_HEADER_BYTES + 1
 _KIND_BY_EVENT_TYPE: Final = np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8)
@@ -69,8 +73,8 @@ class BulkRowFilter:
         is_odd |= types == int(EventType.XA_PREPARE)
         self.is_empty = False
         """Whether the current transaction is empty so far, because everything after its BEGIN was
-        dropped. The caller copies this from `EventFilter` before calling `filtered`, and copies it
-        back afterwards.
+        dropped. The caller copies this from `EventFilter` before calling `filter_event_range`, and
+        copies it back afterwards.
         """
         self.ends_transaction = kind == kinds.END
         self._tails: list[bytes] = []
@@ -121,9 +125,9 @@ class BulkRowFilter:
             ends = ends | self._is_last[first:]
         return (odd - int(ends[::-1].argmax()) if ends.any() else first), odd
 
-    def filtered(
+    def filter_event_range(
         self, first: int, last: int, position: int, *, is_for_mysql: bool
-    ) -> Packets | None:
+    ) -> FilteredPackets | None:
         """Filter events `first` to `last` - 1, which start at the binlog `position`, in bulk.
         Return None if they must be filtered one by one.
         """
@@ -144,7 +148,7 @@ class BulkRowFilter:
             new_last = rows[_is_last_of_group(statement[rows]) & ~is_last[rows]]
         kept = np.flatnonzero(keep)
         if not len(kept):
-            return Packets(memoryview(b""), kept, position)
+            return FilteredPackets(memoryview(b""), kept, position)
         lengths, tails = sizes[kept], self._tail_of[first:last][kept]
         is_begin = (kind[kept] == kinds.QUERY) & ~self.ends_transaction[first:last][kept]
         commits = kept[:0]
@@ -178,7 +182,7 @@ class BulkRowFilter:
         end = (
             position + int(self._offsets[first + count] - offsets[0]) - count * PACKET_EVENT_OFFSET
         )
-        return Packets(out.data, places, end)
+        return FilteredPackets(out.data, places, end)
 
     def _find_allowed_tables(
         self,
@@ -261,7 +265,7 @@ def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
     the bytes to send instead of `tail`. `tail` is the event from its schema length field on.
     """
     try:
-        query = Query.decode(bytes(QUERY_SCHEMA_LENGTH_OFFSET) + tail)
+        query = QueryEvent.decode(bytes(QUERY_SCHEMA_LENGTH_OFFSET) + tail)
     except MalformedEventError:
         return TransactionBoundary.NONE, tail
     frame = (
@@ -269,7 +273,9 @@ def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
         if query.text().startswith(b"XA")
         else classify_boundary_statement(query.text())
     )
-    return frame, query.as_frame(pads=False)[QUERY_SCHEMA_LENGTH_OFFSET:] if frame else tail
+    return frame, query.encode_without_names(pads=False)[
+        QUERY_SCHEMA_LENGTH_OFFSET:
+    ] if frame else tail
 
 
 def _unaligned_view(data: ByteArray, dtype: str) -> NDArray[Any]:

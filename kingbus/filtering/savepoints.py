@@ -10,7 +10,7 @@ from typing import Final
 import numpy as np
 
 from kingbus.filtering.outbox import UnfilterableError
-from kingbus.statements.reader import UTF8, Dialect, StatementReader
+from kingbus.statements.reader import UTF8MB4_COLLATION_ID, SqlDialect, StatementReader
 from kingbus.statements.statement import parse
 
 SAVEPOINTS_MAX: Final = 100_000
@@ -23,11 +23,13 @@ class SavepointRenamer:
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
-    def renamed(self, text: bytes, sql_mode: int = 0) -> bytes | None:
+    def rewrite_savepoint_statement(self, text: bytes, sql_mode: int = 0) -> bytes | None:
         """Return the statement with its savepoint renamed, or None if it is not about a
         savepoint.
         """
-        statement = parse(StatementReader(text, "", Dialect(sql_mode=sql_mode, charset=UTF8)))
+        statement = parse(
+            StatementReader(text, "", SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID))
+        )
         if (key := statement.savepoint) is None:
             return None
         verb = b"SAVEPOINT" if statement.verb == "SAVEPOINT" else b"ROLLBACK TO"

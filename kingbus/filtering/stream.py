@@ -18,18 +18,18 @@ from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, HEADER_B
 from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 from kingbus.filtering import kinds
-from kingbus.filtering.event_filter import EventFilter, NeedsEarlierLogError
+from kingbus.filtering.event_filter import EventFilter, TriggerHistoryNeededError
 from kingbus.filtering.outbox import (
     OUTPUT_CHUNK_BYTES,
-    Outbox,
-    Packets,
+    FilteredPacketBuffer,
+    FilteredPackets,
     PositionOverrun,
     UnfilterableError,
 )
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
 from kingbus.filtering.statements import StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.statements.query_events import Query, completed_xid
+from kingbus.statements.query_events import QueryEvent, get_completed_xa_id
 
 BULK_FILTER_EVENTS_MIN: Final = 40
 """The fewest consecutive binlog events for which the numpy-based bulk filter is used. Fewer events
@@ -39,7 +39,7 @@ EVENTS_PER_STEP: Final = 256
 """The table filter yields to other tasks after this many individually filtered events, which take
 one or two milliseconds.
 """
-_DECOMPRESSED_BYTES_PER_EVENT: Final = 4 << 10
+_DECOMPRESSED_BYTES_PER_WORK_UNIT: Final = 4 << 10
 """When the table filter counts its work to decide when to yield to other tasks, decompressing this
 many bytes counts as much as filtering one event.
 """
@@ -54,7 +54,7 @@ times. If the transaction is refused within that time, the replica has received 
 _LONG_STATEMENT_BYTES: Final = 8 << 10
 
 
-class Pause(Enum):
+class FilterYieldPoint(Enum):
     """A step of the filter that asks the caller to let other tasks run."""
 
     SHORT = "the next step is short"
@@ -67,7 +67,7 @@ class XidLookupRequest:
     an ordinary empty transaction. If so, its XA COMMIT must be replaced too.
 
     The caller searches the binlog before `position`, and stores the answer in
-    `FilteredStream.emptied`.
+    `FilteredStream.emptied_xa_transactions`.
     """
 
     xid: bytes
@@ -80,11 +80,13 @@ class TriggerLookupRequest:
     before `position`. The caller stores them in `statements.side_effects`.
     """
 
-    statements: StatementFilter
+    statement_filter: StatementFilter
     position: int
 
 
-FilterStep = Packets | PositionOverrun | Pause | XidLookupRequest | TriggerLookupRequest
+FilterStep = (
+    FilteredPackets | PositionOverrun | FilterYieldPoint | XidLookupRequest | TriggerLookupRequest
+)
 
 
 class FilteredStream:
@@ -96,7 +98,7 @@ class FilteredStream:
     def __init__(
         self, patterns: TablePatterns, *, run_events_min: int = BULK_FILTER_EVENTS_MIN
     ) -> None:
-        self.out = Outbox()
+        self.out = FilteredPacketBuffer()
         self.position = 0
         """The binlog position at the end of the event that the filter is reading, or has read
         last.
@@ -130,17 +132,17 @@ class FilteredStream:
         return self._events.is_holding_back_gtid and not self.out.size
 
     @property
-    def emptied(self) -> dict[bytes, bool]:
+    def emptied_xa_transactions(self) -> dict[bytes, bool]:
         """Maps the XID of each prepared XA transaction to whether the filter removed all its
         changes and sent it as an ordinary empty transaction.
         """
         return self._events.emptied
 
-    def abandon(self) -> None:
+    def discard_refused_transaction(self) -> None:
         """Reset the filter's state after it has refused a transaction, so that filtering can
         continue with the next transaction.
         """
-        emptied, self._events = self.emptied, EventFilter(self._patterns, self.out)
+        emptied, self._events = self.emptied_xa_transactions, EventFilter(self._patterns, self.out)
         self._events.emptied = emptied
         self._is_in_event, self._payload = False, None
         self._unpacked, self._unpacked_left = bytearray(), 0
@@ -153,16 +155,16 @@ class FilteredStream:
             self.position = self.out.position = position
             # Forget the known XA transactions, because the skipped part of the log may reuse their
             # XIDs.
-            self.emptied.clear()
+            self.emptied_xa_transactions.clear()
 
-    def take(
+    def filter_packets(
         self, data: memoryview, offsets: IndexArray, first: int, last: int
     ) -> Iterator[FilterStep]:
         """Filter the binlog packets with the indexes `first` to `last` - 1. Yield the packets to
         send, and requests for the caller to pause or to look something up.
 
         Raises UnfilterableError for a refused transaction, after yielding all earlier transactions.
-        Raises NoEventThereError if the replica's start position is not an event boundary.
+        Raises InvalidStartPositionError if the replica's start position is not an event boundary.
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])
@@ -175,12 +177,12 @@ class FilteredStream:
                 if stop < last:
                     yield from self._filter_packet(data, offsets)
         except (UnfilterableError, MalformedEventError) as error:
-            self.out.withdraw()
-            yield from self.out.take()
+            self.out.discard_open_transaction()
+            yield from self.out.drain_packets()
             if isinstance(error, UnfilterableError):
                 raise
             raise UnfilterableError(f"a binlog event cannot be read: {error}") from error
-        yield from self.out.take()
+        yield from self.out.drain_packets()
 
     def _filter_whole_events(
         self, data: memoryview, offsets: IndexArray, stop: int
@@ -203,11 +205,11 @@ class FilteredStream:
                 last, odd = runs.find_bulk_range(first)
                 runs.is_empty = self._events.is_empty
                 if last - first >= self._run_events_min and (
-                    packets := runs.filtered(
+                    packets := runs.filter_event_range(
                         first, last, self.position, is_for_mysql=out.is_for_mysql
                     )
                 ):
-                    yield from out.take()
+                    yield from out.drain_packets()
                     size = int(offsets[base + last] - offsets[self.packet])
                     self.position += size - (last - first) * PACKET_EVENT_OFFSET
                     self.packet = base + last
@@ -216,9 +218,9 @@ class FilteredStream:
                         ends_any=bool(ends.any()), is_begun=not ends[-1], is_empty=runs.is_empty
                     )
                     if len(packets.offsets):
-                        out.position = packets.end
+                        out.position = packets.end_position
                         yield packets
-                    yield Pause.SHORT
+                    yield FilterYieldPoint.SHORT
                     continue
             yield from self._filter_packet(data, offsets)
 
@@ -242,7 +244,7 @@ class FilteredStream:
                 size -= self.out.crc_bytes
                 yield from self._filter_event(part[:size], size)
         elif self._payload is None:
-            self.out.more(part)
+            self.out.add_event_continuation(part)
         if self._payload is not None:
             yield from self._filter_compressed_part(self._payload, part)
         self.packet += 1
@@ -253,17 +255,17 @@ class FilteredStream:
             self._work += size // _STATEMENT_BYTES_PER_EVENT
             if size > _LONG_STATEMENT_BYTES or type_ == EventType.QUERY_COMPRESSED:
                 self._work = EVENTS_PER_STEP
-                yield Pause.LONG
+                yield FilterYieldPoint.LONG
             elif self.out.is_for_mysql and not self._events.is_begun:
-                xid = completed_xid(Query.decode(event).stored_text)
-                if xid and xid not in self.emptied:
-                    yield from self.out.take()
+                xid = get_completed_xa_id(QueryEvent.decode(event).stored_text)
+                if xid and xid not in self.emptied_xa_transactions:
+                    yield from self.out.drain_packets()
                     yield XidLookupRequest(xid, self._start)
         try:
-            self._events.take(event, size, self.position)
-        except NeedsEarlierLogError:
+            self._events.filter_event(event, size, self.position)
+        except TriggerHistoryNeededError:
             yield TriggerLookupRequest(self._events.statements, self._start)
-            self._events.take(event, size, self.position)
+            self._events.filter_event(event, size, self.position)
         self._work += 1
         if self._work >= EVENTS_PER_STEP:
             yield from self._pause()
@@ -276,18 +278,18 @@ class FilteredStream:
             or not self._events.is_begun
         ):
             self._pauses = 0
-            yield from self.out.take()
-        yield Pause.SHORT
+            yield from self.out.drain_packets()
+        yield FilterYieldPoint.SHORT
 
     def _filter_compressed_part(
         self, payload: PayloadReader, part: memoryview
     ) -> Iterator[FilterStep]:
         unpacked = self._unpacked
-        for data in payload.unpack(bytes(part)):
+        for data in payload.decompress_raw_bytes(bytes(part)):
             rest = min(self._unpacked_left, len(data))
             if rest:
                 self._unpacked_left -= rest
-                self.out.more(memoryview(data)[:rest])
+                self.out.add_event_continuation(memoryview(data)[:rest])
             unpacked += memoryview(data)[rest:]
             while len(unpacked) >= HEADER_BYTES:
                 size = _declared_event_size(unpacked)
@@ -297,7 +299,7 @@ class FilteredStream:
                 del unpacked[:size]
                 self._unpacked_left = size - len(event)
                 yield from self._filter_event(event, size)
-            self._work += 1 + len(data) // _DECOMPRESSED_BYTES_PER_EVENT
+            self._work += 1 + len(data) // _DECOMPRESSED_BYTES_PER_WORK_UNIT
             if self._work >= EVENTS_PER_STEP:
                 yield from self._pause()
         if not self._is_in_event:

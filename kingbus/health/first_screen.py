@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from kingbus.health.checks.finding import Finding, group_findings
-from kingbus.health.site import PRIMARY, SEVERITIES, Site, worst
+from kingbus.health.site import PRIMARY, SEVERITIES, ChannelServersSummary, worst_severity
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.health.verdict import OK, Verdict
 from kingbus.inputs.units import parse_time
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 SCREEN_COLUMNS: Final = 100
 PROBLEM_ROWS_MAX: Final = 12
@@ -32,8 +32,8 @@ _INSTANCE_COLUMNS: Final = {
 _FAILOVER_UNREADY_PREFIX: Final = "would not work: "
 
 
-def split_problems(
-    verdict: Verdict, findings: Sequence[Finding], sites: Sequence[Site]
+def split_problems_for_screen(
+    verdict: Verdict, findings: Sequence[Finding], sites: Sequence[ChannelServersSummary]
 ) -> tuple[list[Finding], list[Finding]]:
     """Split the problems of `kingbus status` into those printed at the top and those printed
     further down.
@@ -73,7 +73,7 @@ def format_verdict_and_problems(
     """
     headline = str(verdict)
     if is_site and findings and verdict.status == OK:
-        headline += f". But note {counted(len(findings) + left_out, 'warning')}:"
+        headline += f". But note {format_count_with_noun(len(findings) + left_out, 'warning')}:"
     lines = list(problem_lines(findings))
     if findings and findings[0].text in verdict.reason:
         del lines[0]
@@ -89,21 +89,23 @@ def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
         yield f"  to do: {each.action}"
 
 
-def sort_channels_worst_first(sites: Sequence[Site]) -> list[Site]:
+def sort_channels_worst_first(
+    sites: Sequence[ChannelServersSummary],
+) -> list[ChannelServersSummary]:
     """Sort the channel summaries by their worst severity, so that a channel with a problem appears
     on the first screen.
     """
 
-    def worst_severity_rank(site: Site) -> int:
+    def worst_severity_rank(site: ChannelServersSummary) -> int:
         parts = (site["primary"], site["commits"], site["successor"], site["guards"])
         severities = [each["severity"] for each in parts]
         severities += [row["severity"] for row in site["instances"]]
-        return SEVERITIES.index(worst(severities))
+        return SEVERITIES.index(worst_severity(severities))
 
     return sorted(sites, key=worst_severity_rank, reverse=True)
 
 
-def format_channel_summary(site: Site, above: Sequence[Finding]) -> list[str]:
+def format_channel_summary(site: ChannelServersSummary, above: Sequence[Finding]) -> list[str]:
     """Return the summary lines of `kingbus status` for one channel, labelled Primary, Commits,
     Automatic failover and Guards.
 
@@ -123,11 +125,11 @@ def format_channel_summary(site: Site, above: Sequence[Finding]) -> list[str]:
     return [f"{label:>{width}}: {text}" for label, text in answers.items()]
 
 
-def _channel_name_suffix(site: Site) -> str:
+def _channel_name_suffix(site: ChannelServersSummary) -> str:
     return f" of channel {site['channel']}" if site["channel"] else ""
 
 
-def _describe_automatic_failover(site: Site, above: Sequence[Finding]) -> str:
+def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Finding]) -> str:
     """Return the text of the "Automatic failover" line in `kingbus status`. If a problem in `above`
     already explains why a failover would not work, the reason is replaced by "see above".
     """
@@ -148,7 +150,7 @@ def _describe_automatic_failover(site: Site, above: Sequence[Finding]) -> str:
     )
 
 
-def instance_columns(sites: Sequence[Site]) -> dict[str, str]:
+def instance_columns(sites: Sequence[ChannelServersSummary]) -> dict[str, str]:
     """Return the columns of the table of database servers. The channel column appears only if some
     channel has a name.
     """
@@ -156,7 +158,7 @@ def instance_columns(sites: Sequence[Site]) -> dict[str, str]:
     return {key: name for key, name in _INSTANCE_COLUMNS.items() if is_named or key != "channel"}
 
 
-def instance_rows(sites: Sequence[Site], now: float) -> list[dict[str, Any]]:
+def instance_rows(sites: Sequence[ChannelServersSummary], now: float) -> list[dict[str, Any]]:
     """Return the database servers of all channels as the rows of one table for `kingbus status`."""
     return [
         {
@@ -177,7 +179,7 @@ def _format_time_ago(time: str | None, now: float) -> str:
 
 
 def format_unfit_server_reasons(
-    sites: Sequence[Site], findings: Sequence[Finding]
+    sites: Sequence[ChannelServersSummary], findings: Sequence[Finding]
 ) -> Iterator[str]:
     """Yield, for `kingbus status`, the reason why each database server marked `unfit` cannot be
     promoted to source. Servers that are down, or that already have a listed problem, are skipped.

@@ -31,10 +31,14 @@ class Quorum:
 
     def __str__(self) -> str:
         """Describe how many members are up, and what the cluster lacks or can still tolerate."""
-        return f"{self.headline}; {NO_FAULT_TOLERANCE_TEXT}" if self.has_no_spare else self.headline
+        return (
+            f"{self.member_count_text}; {NO_FAULT_TOLERANCE_TEXT}"
+            if self.has_no_spare
+            else self.member_count_text
+        )
 
     @property
-    def headline(self) -> str:
+    def member_count_text(self) -> str:
         """A summary such as "2 of 3 members up (n3 down)".
 
         Unlike `str()`, it omits "one more failure stops the cluster", which `kingbus status` adds

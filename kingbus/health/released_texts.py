@@ -12,7 +12,7 @@ from typing import Any, Final
 from kingbus.api_types import MemberStatusData, NodeStatusData, ProblemData, SyncerStatusData
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.inputs.units import format_size
-from kingbus.problems import OTHER
+from kingbus.problems import GENERIC_WARNING_CODE
 
 _CODE_BY_WARNING_PATTERN: Final = {
     r"^the disk is full": "disk-full",
@@ -63,7 +63,7 @@ def _match_code_for_text(patterns: dict[str, str], text: str, otherwise: str) ->
 
 def code_of_warning(text: str) -> str:
     """Return the problem code for the text of a member's warning."""
-    return _match_code_for_text(_CODE_BY_WARNING_PATTERN, text, OTHER)
+    return _match_code_for_text(_CODE_BY_WARNING_PATTERN, text, GENERIC_WARNING_CODE)
 
 
 def derive_api_error_code(message: str) -> str:

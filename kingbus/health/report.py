@@ -1,5 +1,5 @@
-"""Defines `Report`, the collected admin API replies of one node, from which `kingbus status` and
-`kingbus doctor` assess the cluster's health.
+"""Defines `ClusterHealthReport`, the collected admin API replies of one node, from which `kingbus
+status` and `kingbus doctor` assess the cluster's health.
 """
 
 from typing import Literal, NotRequired, TypeAlias, TypedDict, final
@@ -36,7 +36,7 @@ port answers and that member has a Raft leader; `answers` that it has none.
 """
 
 
-class Report(TypedDict):
+class ClusterHealthReport(TypedDict):
     """One node's admin API replies about the cluster. `kingbus status --json` prints this
     dictionary, so its keys are a released interface.
     """
@@ -79,7 +79,7 @@ def refresh_member_states(
     return list(map(seen, cluster))
 
 
-def attached_replicas(report: Report) -> list[ClusterReplicaData]:
+def attached_replicas(report: ClusterHealthReport) -> list[ClusterReplicaData]:
     """List the replicas that are connected to any member of the cluster. If the report lacks the
     cluster-wide status, list only the replicas of the queried node.
     """

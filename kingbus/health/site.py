@@ -13,9 +13,9 @@ from kingbus.api_types import InstanceData, SyncerStatusData
 from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
 from kingbus.health.quorum import Quorum
 from kingbus.health.released_texts import get_receiver_error_code
-from kingbus.health.report import Report, attached_replicas
-from kingbus.health.source_effects import describe_waiting_commits, holds_commits
-from kingbus.health.status_rows import readiness, receiver_status_by_channel
+from kingbus.health.report import ClusterHealthReport, attached_replicas
+from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits
+from kingbus.health.status_rows import describe_failover_readiness, receiver_status_by_channel
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 from kingbus.state.identity import derive_server_identity
@@ -28,7 +28,7 @@ Severity: TypeAlias = Literal["ok", "warning", "degraded", "down"]
 SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
 
 PRIMARY: Final = "primary"
-SUCCESSOR: Final = "successor"
+SUCCESSOR_FITNESS_LABEL: Final = "successor"
 _ROLE_DISPLAY_NAMES: Final = {"source": PRIMARY, "former-source": "former primary"}
 _COMMITS_WAITING_TEXT: Final = "WAITING: applications cannot write at the primary"
 _UNFINISHED_PROMOTION_STATES: Final = frozenset({"begun", "switched", "calling-off"})
@@ -80,7 +80,7 @@ class GuardRow(TypedDict):
     severity: Severity
 
 
-class Site(TypedDict):
+class ChannelServersSummary(TypedDict):
     """The summary of one channel's database servers. `kingbus status --json` prints this
     dictionary, so its keys are a released interface.
     """
@@ -98,7 +98,9 @@ class Site(TypedDict):
     recent_failover: str | None
 
 
-def summarize_channels(report: Report, findings: Sequence[Finding], now: float) -> list[Site]:
+def summarize_channels(
+    report: ClusterHealthReport, findings: Sequence[Finding], now: float
+) -> list[ChannelServersSummary]:
     """Return the `kingbus status` summary for each channel whose database servers are managed by
     kingbus. `now` is a Unix time.
 
@@ -129,9 +131,13 @@ def _has_guards_or_known_replicas(source: SyncerStatusData) -> bool:
 
 
 def _summarize_channel(
-    report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding], now: float
-) -> Site:
-    site: Site = {
+    report: ClusterHealthReport,
+    channel: str,
+    source: SyncerStatusData,
+    findings: Sequence[Finding],
+    now: float,
+) -> ChannelServersSummary:
+    site: ChannelServersSummary = {
         "channel": channel,
         "primary": _describe_primary(source),
         "commits": _describe_commit_safety(source),
@@ -145,7 +151,7 @@ def _summarize_channel(
     for instance in source.get("instances") or ():
         row = _instance_row(instance, source, members)
         severities = [row["severity"], *_list_server_severities(findings, instance, channel)]
-        row["severity"] = worst(severities)
+        row["severity"] = worst_severity(severities)
         site["instances"].append(row)
     if not Quorum(report["cluster"]).has_leader:
         _mark_unknown(site, _current_source_address(source))
@@ -153,12 +159,12 @@ def _summarize_channel(
     return site
 
 
-def worst(severities: Iterable[Severity]) -> Severity:
+def worst_severity(severities: Iterable[Severity]) -> Severity:
     """Return the worst of the severities, or `ok` if there is none."""
     return max(severities, key=SEVERITIES.index, default="ok")
 
 
-def _mark_unknown(site: Site, address: str) -> None:
+def _mark_unknown(site: ChannelServersSummary, address: str) -> None:
     """Set a channel's summary lines and server states to "unknown", because the cluster has lost
     the leader that reported them. `address` is the last known primary.
     """
@@ -171,7 +177,7 @@ def _mark_unknown(site: Site, address: str) -> None:
     for row in site["instances"]:
         row["state"], row["lag"] = "unknown", None
         row["fitness"] = row["fitness"] and "unchecked"
-        row["severity"] = worst((row["severity"], "warning"))
+        row["severity"] = worst_severity((row["severity"], "warning"))
 
 
 # The following functions build the four summary lines: primary, commits, automatic failover and
@@ -285,7 +291,7 @@ def _describe_unrelayed_commits(source: SyncerStatusData) -> SummaryLine:
     """Return the "Commits" line of `kingbus status` for a semi-sync source from which the relay is
     not receiving. Its commits are then either blocked or unprotected.
     """
-    if holds_commits(source):
+    if blocks_commits_for_long(source):
         condition = ", even if it is up" if _primary_state(source)[0] == "down" else ""
         return _make_summary_line(_COMMITS_WAITING_TEXT + condition, "down")
     if waiting := describe_waiting_commits(source):
@@ -326,7 +332,7 @@ def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> Summ
         return _make_summary_line(
             f"unknown: {failover['candidate']} has just become unfit for promotion", "warning"
         )
-    text = readiness(failover)
+    text = describe_failover_readiness(failover)
     if "--channel" not in text:
         text = add_channel_option(text, channel)
     return _make_summary_line(text, "ok" if failover["candidate"] else "warning")
@@ -375,7 +381,7 @@ def _describe_recent_failover(source: SyncerStatusData, now: float) -> str | Non
 # The following functions build the table of database servers.
 
 
-def _serving_node_by_replica(report: Report, channel: str) -> dict[str, str]:
+def _serving_node_by_replica(report: ClusterHealthReport, channel: str) -> dict[str, str]:
     """Map the server UUID or server id of each connected replica of a channel to the name of the
     cluster member from which it replicates.
     """
@@ -431,7 +437,7 @@ def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[st
 
 def _promotion_fitness_label(instance: InstanceData, source: SyncerStatusData) -> str:
     if instance["address"] == _guard_failover_candidate(source):
-        return SUCCESSOR
+        return SUCCESSOR_FITNESS_LABEL
     verdict = instance.get("verdict", "unchecked")
     return "unfit" if verdict == "unreachable" else verdict
 
@@ -450,4 +456,8 @@ def _list_server_severities(
 
 
 def _server_display_order_key(row: InstanceRow) -> tuple[bool, bool, int]:
-    return row["role"] != PRIMARY, row["fitness"] != SUCCESSOR, -SEVERITIES.index(row["severity"])
+    return (
+        row["role"] != PRIMARY,
+        row["fitness"] != SUCCESSOR_FITNESS_LABEL,
+        -SEVERITIES.index(row["severity"]),
+    )

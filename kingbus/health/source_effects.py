@@ -25,7 +25,7 @@ def semi_sync_off_command(address: str) -> str:
     return f"kingbus source semi-sync off {quote_shell_word(address)} --as USER"
 
 
-def release(address: str) -> str:
+def advise_semi_sync_off(address: str) -> str:
     """Advise the command that lets the source commit without the relay."""
     return (
         f"To let the source commit without the relay meanwhile: `{semi_sync_off_command(address)}`"
@@ -49,7 +49,7 @@ def describe_waiting_commits(source: SyncerStatusData) -> str:
     return f"{COMMITS_WAIT_TEXT} until its semi-sync timeout{length}"
 
 
-def holds_commits(source: SyncerStatusData) -> bool:
+def blocks_commits_for_long(source: SyncerStatusData) -> bool:
     """Return whether the source's known semi-sync settings block its commits for at least
     `OUTAGE_TIMEOUT_THRESHOLD_SECONDS` when the relay stops acknowledging.
     """

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeGuard, get_args
 
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
-from kingbus.health.report import Report, SourceStatus, attached_replicas
+from kingbus.health.report import ClusterHealthReport, SourceStatus, attached_replicas
 from kingbus.health.summary import ReplicaNames, cut_off_urgency_key, format_duration_rounded_down
 from kingbus.inputs.units import parse_time
 
@@ -40,7 +40,7 @@ REPLICA_COLUMNS: Final = {
 }
 
 
-def member_rows(report: Report) -> list[dict[str, Any]]:
+def member_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one table row for each member. An older node does not report since when the members
     have been up.
     """
@@ -70,7 +70,7 @@ def _member_state_label(*, is_up: bool, silent: bool) -> str:
     return "no answer" if silent else "up"
 
 
-def receiver_status_by_channel(report: Report) -> dict[str, SyncerStatusData]:
+def receiver_status_by_channel(report: ClusterHealthReport) -> dict[str, SyncerStatusData]:
     """Return the receiver status of each channel that has a source, by channel name."""
     sources = {"": report["source"], **report["named_sources"]}
     return {channel: each for channel, each in sources.items() if _is_configured(each)}
@@ -80,7 +80,7 @@ def _is_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
     return bool(source.get("mysql_addr"))
 
 
-def source_rows(report: Report) -> list[dict[str, Any]]:
+def source_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one table row for each channel's source. Errors are left out, because the verdict
     shows them.
     """
@@ -97,7 +97,7 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
     ]
 
 
-def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
+def failover_lines(report: ClusterHealthReport, *, answered: Collection[str]) -> list[str]:
     """Return the lines of `kingbus status` that say whether an automatic failover would work, and
     which replicas could lose rows in a crash because of lax flush settings.
 
@@ -111,7 +111,8 @@ def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
         if each.get("lax_flushing") and each["may_promote"] and not each["suspect"]
     ]
     failovers = [
-        f"Automatic failover{f' of channel {channel}' if channel else ''}: {readiness(found)}"
+        f"Automatic failover{f' of channel {channel}' if channel else ''}: "
+        f"{describe_failover_readiness(found)}"
         for channel, source in receiver_status_by_channel(report).items()
         if channel not in answered
         if (found := source.get("failover")) and (source["semi_sync"] or found["is_guarded"])
@@ -119,7 +120,7 @@ def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
     return failovers + crashes
 
 
-def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
+def format_log_retention_lines(report: ClusterHealthReport, now: float) -> Iterator[str]:
     """Yield a line for each channel that says how old its oldest stored binlog file is. Nodes of
     older versions do not report that age, and yield no line.
     """
@@ -139,7 +140,7 @@ def format_log_retention_lines(report: Report, now: float) -> Iterator[str]:
                 )
 
 
-def readiness(failover: FailoverReadinessData) -> str:
+def describe_failover_readiness(failover: FailoverReadinessData) -> str:
     """Return the text that names the replica that a failover guard would promote if the source died
     now, or that says why no automatic failover would happen.
     """
@@ -170,7 +171,7 @@ def _describe_semi_sync_state(source: SyncerStatusData) -> str:
     ]
 
 
-def replica_rows(report: Report) -> list[dict[str, Any]]:
+def replica_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one table row for each known replica, sorted by state and then by how soon a binlog
     file that it needs will be purged.
     """
@@ -208,7 +209,7 @@ def _describe_send_lag(replica: ClusterReplicaData) -> str:
     return f"{behind} behind" if behind else "unknown"
 
 
-def replica_names(report: Report) -> ReplicaNames:
+def replica_names(report: ClusterHealthReport) -> ReplicaNames:
     """Return the object that gives each replica of the report an unambiguous name for messages."""
     status = report["cluster_status"]
     return ReplicaNames.in_cluster(status) if status else ReplicaNames(report["server"]["slaves"])

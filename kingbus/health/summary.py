@@ -52,7 +52,7 @@ def is_replica_listener_missing(status: ClusterStatusData) -> bool:
     return not listens and any(not each["channel"] for each in status["away"])
 
 
-class Replica(TypedDict):
+class ReplicaNameFields(TypedDict):
     """The fields of a replica's status from which its display name is built. The optional keys
     `channel` and `server_id` are used too if they are present.
     """
@@ -66,7 +66,7 @@ class ReplicaNames:
     replicas share that host.
     """
 
-    def __init__(self, replicas: Iterable[Replica]) -> None:
+    def __init__(self, replicas: Iterable[ReplicaNameFields]) -> None:
         distinct = {(each["host"], _replica_uuid_or_server_id(each)) for each in replicas}
         self._on_host = Counter(host for host, _ in distinct)
 
@@ -75,13 +75,13 @@ class ReplicaNames:
         """Create the names for all replicas of the cluster, attached or absent."""
         return cls((*status["replicas"], *status["away"]))
 
-    def of(self, replica: Replica) -> str:
+    def name_of_replica(self, replica: ReplicaNameFields) -> str:
         """Return the name of a replica."""
-        return self.named(
+        return self.format_replica_name(
             replica["host"], _replica_uuid_or_server_id(replica), replica.get("channel")
         )
 
-    def named(self, host: str, identity: str, channel: object) -> str:
+    def format_replica_name(self, host: str, identity: str, channel: object) -> str:
         """Return the name of the replica with this host, identity and channel."""
         name = host or identity
         if host and self._on_host[host] > 1:
@@ -89,7 +89,7 @@ class ReplicaNames:
         return f"{name} of channel {channel}" if channel else name
 
 
-def _replica_uuid_or_server_id(replica: Replica) -> str:
+def _replica_uuid_or_server_id(replica: ReplicaNameFields) -> str:
     """Return a replica's UUID, or its server id for an attached MariaDB replica, which has no
     UUID.
     """

@@ -7,8 +7,14 @@ docs/reference/findings.md all follow from it.
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kingbus.problems import LOCKOUT_RISK_CODE, OTHER, TAKEOVER_UNREADY_CODE, Problem, Severity
-from kingbus.texts import instance_seed_command
+from kingbus.problems import (
+    GENERIC_WARNING_CODE,
+    LOCKOUT_RISK_CODE,
+    TAKEOVER_UNREADY_CODE,
+    Problem,
+    Severity,
+)
+from kingbus.texts import format_instance_seed_command
 
 
 class Alert(NamedTuple):
@@ -31,7 +37,7 @@ class ProblemKind:
     """The Prometheus alert for this problem. None if only a command can notice the problem, and no
     node can.
     """
-    meaning: str
+    description: str
     action: str
     """What to do, as a complete command or one short sentence."""
     advice: str = ""
@@ -39,11 +45,11 @@ class ProblemKind:
     text are in backticks.
     """
     cause: str = ""
-    is_broken: bool = False
+    breaks_functionality: bool = False
     """Whether this problem means that something does not work now, so that `kingbus doctor` exits
     with status 2.
     """
-    mild_if: str = ""
+    only_warning_if: str = ""
     """A sentence for the documentation that says when this problem is only a warning instead of
     having its usual severity. Empty if it never is.
     """
@@ -104,7 +110,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "with --admin URL",
         "check the node's admin address, or ask another member with --admin URL. If the node "
         f"does not run, start it: `kingbus run --config FILE`. {SEMI_SYNC_OFF_ADVICE}",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "request-failed": ProblemKind(
         "degraded",
@@ -118,7 +124,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "too few voters are up for a majority, so the relay stores no new transactions",
         "start the members that are down",
         cause="too many voting members are down, or this node cannot reach them at their peer-url",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "no-leader": ProblemKind(
         "down",
@@ -129,7 +135,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "problems; their logs show which members they cannot reach",
         "an election is in progress, a voter's disk stalls, or the members cannot reach each "
         "other's peer-url",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "node-cut-off": ProblemKind(
         "down",
@@ -137,7 +143,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "the node asked for the status cannot reach the other members, which have a leader",
         "repair the network between this node and the peer-url of the other members",
         cause="a firewall, a route or a DNS name keeps this node from the other members' peer-url",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "member-down": ProblemKind(
         "degraded",
@@ -160,7 +166,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         ADD_VOTERS_ADVICE.format(via="URL"),
         "the recovery with --force-new-cluster removed all other members; one more failure stops "
         "the cluster",
-        mild_if="the cluster has had two voters from the start",
+        only_warning_if="the cluster has had two voters from the start",
     ),
     "member-behind": ProblemKind(
         "degraded",
@@ -168,7 +174,8 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "a member is more than 64 MB or more than 5 s behind the leader",
         "wait until it has caught up, and restart no other member meanwhile",
         cause="the member is catching up after a pause, or its disk or network is too slow",
-        mild_if="commits would not have to wait for the lagging member even after one more failure",
+        only_warning_if="commits would not have to wait for the lagging "
+        "member even after one more failure",
     ),
     "listener-stopped": ProblemKind(
         "degraded",
@@ -176,8 +183,8 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "replicas cannot attach to a member",
         "start its listener with kingbus server start",
         cause="the member's listener for replicas was stopped, or never started",
-        is_broken=True,
-        mild_if="another member listens",
+        breaks_functionality=True,
+        only_warning_if="another member listens",
     ),
     "versions-differ": ProblemKind(
         "warning",
@@ -217,7 +224,7 @@ _MEMBER_PROBLEM_KINDS: Final = {
         "a member's background task has failed and is restarted; commits are not affected",
         "check the member's log for 'a task failed', and restart the member if it goes on",
     ),
-    OTHER: ProblemKind(
+    GENERIC_WARNING_CODE: ProblemKind(
         "warning",
         Alert("KingbusMemberWarns", "1h"),
         "a member reports a warning that has no code of its own, usually about its configuration",
@@ -237,7 +244,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "itself. reserve-data-size must fit the disk",
         "the file system of data-dir is full, so the member stores no new transactions; it still "
         "serves its stored binlogs",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "disk-small": ProblemKind(
         "warning",
@@ -255,7 +262,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "by itself when the disk recovers; if the disk does not, replace the member",
         "while its disk stalls, the member stores nothing new and cannot vote, so its replicas "
         "wait, and the loss of another member may stop the cluster",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "log-damaged": ProblemKind(
         "degraded",
@@ -268,7 +275,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "data is purged",
         "the member cannot serve the damaged part of its log, and the cluster has one copy less "
         "of that data",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "disk-slow": ProblemKind(
         "warning",
@@ -288,7 +295,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         f"{_RAISE_RESERVE_SIZE_ADVICE}. A smaller max_binlog_size at the source keeps one binlog "
         "file from filling that space again",
         "the source's current binlog file is never purged, and fills reserve-data-size by itself",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "reserve-small": ProblemKind(
         "warning",
@@ -329,7 +336,7 @@ _MACHINE_PROBLEM_KINDS: Final = {
         "a TLS certificate that you configured has expired",
         _RENEW_CERTIFICATE_ADVICE,
         cause="clients that verify it refuse the connection",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "certificate-expires": ProblemKind(
         "warning",
@@ -355,7 +362,7 @@ def _make_divergence_problem_kind(meaning: str, severity: Severity = "degraded")
     `kingbus status` lists.
     """
     action = "choose among the commands that kingbus status shows for this server"
-    return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, is_broken=True)
+    return ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, breaks_functionality=True)
 
 
 _SOURCE_PROBLEM_KINDS: Final = {
@@ -365,7 +372,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "commits at the source wait, so applications cannot write",
         "remove the cause that kingbus status names; do not shut the source down, which would "
         "confirm the waiting commits",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-unknown": ProblemKind(
         "degraded",
@@ -390,7 +397,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         f"`{_LIST_CANDIDATES_COMMAND}` compares them, and "
         "`kingbus source failover --to HOST:PORT --promote USER` changes to one",
         "the receiver is connecting to the source server",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-password": ProblemKind(
         "degraded",
@@ -399,7 +406,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "kingbus source password --password-file FILE",
         "`kingbus source password --password-file FILE`, where FILE has the replication user's "
         "current password at the source",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-privilege": ProblemKind(
         "degraded",
@@ -407,7 +414,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "the source's user may not replicate",
         "grant REPLICATION SLAVE to that user, with which the relay logs in, at the source",
         "`GRANT REPLICATION SLAVE` at the source, then `kingbus source start`",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-purged": ProblemKind(
         "degraded",
@@ -417,7 +424,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "`kingbus source failover --to HOST:PORT`, with a server that still has the purged "
         "transactions. If no server has them, `kingbus source accept-gap SET` continues without "
         "them, and replicas that lack them have to be rebuilt",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-error": ProblemKind(
         "degraded",
@@ -427,7 +434,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "remove the cause that the error names, then run kingbus source start",
         "once the cause of the replication error is fixed: `kingbus source start`, which retries "
         "immediately",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "source-lag": ProblemKind(
         "warning",
@@ -484,7 +491,7 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "a former source is now a replica, but applies nothing because source-side semi-sync is "
         "still on there",
         "kingbus source rejoin HOST:PORT --as USER",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "failover-unready": ProblemKind(
         "warning",
@@ -548,17 +555,18 @@ _SOURCE_PROBLEM_KINDS: Final = {
         "the source has logged an INCIDENT event: its binary log lacks changes",
         "rebuild the replicas and make a new backup, then run kingbus source clear-incident",
         "the source's error log says which changes are missing. Rebuild the replicas from the "
-        f"source (`{instance_seed_command()} --from SOURCE`) "
+        f"source (`{format_instance_seed_command()} --from SOURCE`) "
         "and make a new backup. Then: `kingbus source clear-incident`",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "demoted": ProblemKind(
         "degraded",
         _SOURCE_ROLE_ALERT,
         "the source has become read-only",
         "make the source writable again, or fail over to the server that was promoted",
-        is_broken=True,
-        mild_if="the source replicates from another server, and semi-sync is not configured",
+        breaks_functionality=True,
+        only_warning_if="the source replicates from another server, "
+        "and semi-sync is not configured",
     ),
     "not-replicating": ProblemKind(
         "warning",
@@ -651,7 +659,8 @@ _REPLICA_PROBLEM_KINDS: Final = {
         _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
         "the replica is stopped, has an error, or is unable to reach the members",
-        mild_if="only one replica is disconnected, or at most half of the replicas are away",
+        only_warning_if="only one replica is disconnected, or at "
+        "most half of the replicas are away",
     ),
     "replica-cut-off-soon": ProblemKind(
         "degraded",
@@ -659,15 +668,15 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "a replica will be cut off within the hour, when a binlog file that it needs is purged",
         _START_REPLICA_ADVICE,
         "on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
-        mild_if=_FEW_REPLICAS_AWAY_CONDITION,
+        only_warning_if=_FEW_REPLICAS_AWAY_CONDITION,
     ),
     "replica-cut-off": ProblemKind(
         "degraded",
         Alert("KingbusReplicaCutOff", "0s"),
         "a replica is cut off: a binlog file that it needs has been purged",
-        f"rebuild the replica: {instance_seed_command()}",
+        f"rebuild the replica: {format_instance_seed_command()}",
         cause="the relay has purged the binlog files that the replica still needs",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "replica-does-not-fit": ProblemKind(
         "degraded",
@@ -675,7 +684,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "a replica is refused: it has stopped with error 1236 for another reason than a purge",
         "on the replica: remove the cause in Last_IO_Error, then START REPLICA",
         "on the replica: `SHOW REPLICA STATUS`; remove the cause, then `START REPLICA`",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "replica-slow": ProblemKind(
         "warning",
@@ -694,7 +703,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         _START_REPLICA_ADVICE,
         "on the replica: `START REPLICA`",
         "the replica's applier (SQL thread) was stopped",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "replica-applies-late": ProblemKind(
         "warning",
@@ -711,7 +720,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         None,
         "with `doctor`: the source refuses the account of a user with `--queries-as`",
         "kingbus user set USER --queries-password-file FILE",
-        is_broken=True,
+        breaks_functionality=True,
     ),
     "replicas-login": ProblemKind(
         "degraded",
@@ -723,8 +732,9 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "--password-file FILE`",
         "the replicas' user, password or certificate is not accepted, or the user may not "
         "replicate; `kingbus audit` shows what was changed",
-        is_broken=True,
-        mild_if="all known replicas are attached, so the refused login comes from an unknown "
+        breaks_functionality=True,
+        only_warning_if="all known replicas are attached, so the "
+        "refused login comes from an unknown "
         "client",
     ),
     "replicas-refused": ProblemKind(
@@ -737,7 +747,7 @@ _REPLICA_PROBLEM_KINDS: Final = {
         "server status` shows who is attached",
         "a member accepts only as many clients as its limit of open files allows, and at most "
         "three quarters of them from one address",
-        is_broken=True,
+        breaks_functionality=True,
     ),
 }
 
@@ -800,7 +810,7 @@ _ARCHIVE_PROBLEM_KINDS: Final = {
         "move the named objects out of the archive: files that the log still has are archived "
         "again within a minute. After that: `kingbus archive verify`",
         "the archive's storage returned different data than was written",
-        is_broken=True,
+        breaks_functionality=True,
     ),
 }
 
@@ -815,4 +825,4 @@ PROBLEM_KINDS_BY_CODE: Final = (
 
 def severity_of(problem: Problem) -> Severity:
     """Return the severity of a problem whose code this version knows."""
-    return "warning" if problem.is_mild else PROBLEM_KINDS_BY_CODE[problem.code].severity
+    return "warning" if problem.is_only_warning else PROBLEM_KINDS_BY_CODE[problem.code].severity

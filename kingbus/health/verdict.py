@@ -54,7 +54,7 @@ def derive_cluster_verdict(
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
     # Several problems may each mean that one more failure would stop the cluster. Insert that
     # warning only once, after the last of those problems.
-    causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]
+    causes = [reasons.index(found.headline) for found in merged if found.leaves_no_fault_tolerance]
     if causes:
         reasons.insert(max(causes) + 1, NO_FAULT_TOLERANCE_TEXT)
     return Verdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))

@@ -90,7 +90,7 @@ class Address:
         return cls(host=host, port=int(port))
 
     @classmethod
-    def entered(cls, text: str, *, port: int, listens: bool = False) -> Self:
+    def parse_user_input(cls, text: str, *, port: int, listens: bool = False) -> Self:
         """Parse an address that a user has typed. `HOST` alone gets the default `port`.
 
         With `listens`, `:PORT` means all addresses. Raises ValueError with the reason.

@@ -37,7 +37,7 @@ _DatabaseAndTable = tuple[str, str | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Pattern:
+class TablePattern:
     """One item of a table list, such as `shop.order_*`. `text` is the item as written, and begins
     with `!` if the item excludes the tables that it matches.
     """
@@ -47,7 +47,7 @@ class Pattern:
     table: NamePattern
 
     @property
-    def key(self) -> _DatabaseAndTable | None:
+    def exact_lookup_key(self) -> _DatabaseAndTable | None:
         """The database and table name of a `DB.TABLE` pattern, with None as the table for `DB.*`.
         None for a pattern with any other wildcard.
         """
@@ -62,17 +62,17 @@ class Pattern:
 class _PatternIndex:
     """Finds the patterns that match a table. Only patterns with wildcards are tried one by one."""
 
-    def __init__(self, patterns: Iterable[Pattern]) -> None:
+    def __init__(self, patterns: Iterable[TablePattern]) -> None:
         self.patterns = tuple({(each.db, each.table): each for each in patterns}.values())
-        self._plain: dict[_DatabaseAndTable, Pattern] = {}
-        self._by_db: dict[str | None, list[Pattern]] = {}
+        self._plain: dict[_DatabaseAndTable, TablePattern] = {}
+        self._by_db: dict[str | None, list[TablePattern]] = {}
         for pattern in self.patterns:
-            if key := pattern.key:
+            if key := pattern.exact_lookup_key:
                 self._plain[key] = pattern
             else:
                 self._by_db.setdefault(pattern.db.literal, []).append(pattern)
 
-    def matching(self, db: str, table: str) -> list[Pattern]:
+    def matching(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the table, beginning with the most specific kind."""
         found = [self._plain[db, table]] if (db, table) in self._plain else []
         if self._by_db:
@@ -82,10 +82,10 @@ class _PatternIndex:
             found.append(self._plain[db, None])
         return found
 
-    def patterns_for_database(self, db: str) -> Iterator[Pattern]:
+    def patterns_for_database(self, db: str) -> Iterator[TablePattern]:
         return (pattern for pattern in self.patterns if pattern.db.matches(db))
 
-    def patterns_for_original_table(self, db: str, table: str) -> list[Pattern]:
+    def patterns_for_original_table(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the original table, if `table` is a copy made by gh-ost or
         pt-online-schema-change.
         """
@@ -100,7 +100,7 @@ class _PatternIndex:
             if name != stamped or pattern.table.literal
         ]
 
-    def including(self, db: str, table: str) -> list[Pattern]:
+    def patterns_including(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the table by its own name, for deciding whether a filtered
         replica gets the table.
 
@@ -111,11 +111,13 @@ class _PatternIndex:
         found = self.matching(db, table)
         if found and (is_schema_change_copy(table) or _GHOST_HELPER_TABLE_REGEX.fullmatch(table)):
             return [
-                each for each in found if each.table.pieces[0] or each.table == ANY_NAME_PATTERN
+                each
+                for each in found
+                if each.table.literal_pieces[0] or each.table == ANY_NAME_PATTERN
             ]
         return found
 
-    def patterns_excluding(self, db: str, table: str) -> list[Pattern]:
+    def patterns_excluding(self, db: str, table: str) -> list[TablePattern]:
         """Return the patterns that match the table, for use as exclusions.
 
         If the table may be a temporary table of gh-ost or pt-online-schema-change, the patterns
@@ -137,22 +139,23 @@ class _PatternIndex:
 
 @dataclass(frozen=True, slots=True)
 class TablePatterns:
-    """A list of table patterns, with inclusions and exclusions. Create it with `parse` or `of`.
+    """A list of table patterns, with inclusions and exclusions. Create it with `parse` or
+    `from_patterns`.
 
     Both methods raise ValueError with a reason that is worded to follow the value's name.
     """
 
     texts: tuple[str, ...]
     ignore_case: bool
-    _included: _PatternIndex = field(compare=False, repr=False)
-    _excluded: _PatternIndex = field(compare=False, repr=False)
-    _unquoted_included: _PatternIndex = field(compare=False, repr=False)
+    _inclusion_index: _PatternIndex = field(compare=False, repr=False)
+    _exclusion_index: _PatternIndex = field(compare=False, repr=False)
+    _lowercase_inclusion_index: _PatternIndex = field(compare=False, repr=False)
     """Lower-case copies of the inclusion patterns, used to detect a table name that the user typed
     in the wrong case. Patterns with backticks are left out, because backticks mark the case as
     intended.
     """
-    _unquoted_excluded: _PatternIndex = field(compare=False, repr=False)
-    _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
+    _lowercase_exclusion_index: _PatternIndex = field(compare=False, repr=False)
+    _match_cache: dict[tuple[str, str], tuple[bool, str]] = field(
         default_factory=dict, compare=False, repr=False
     )
     """Caches for each table whether it matches, and any error about its case, because a filter asks
@@ -164,10 +167,12 @@ class TablePatterns:
         """Parse a list of patterns that are separated by commas."""
         if text.startswith(","):
             raise ValueError(_syntax_error_text(""))
-        return cls.of(_LIST_ITEM_REGEX.findall(text) if text.strip() else (), ignore_case)
+        return cls.from_patterns(
+            _LIST_ITEM_REGEX.findall(text) if text.strip() else (), ignore_case
+        )
 
     @classmethod
-    def of(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
+    def from_patterns(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
         """Build a table list from individual patterns such as `shop.*` and `!shop.drafts`. Raises
         ValueError if a pattern is invalid.
 
@@ -188,10 +193,10 @@ class TablePatterns:
                 "from, such as DB.* or *.*"
             )
 
-        def as_written(patterns: list[Pattern]) -> _PatternIndex:
-            return _PatternIndex(map(Pattern.lower, patterns) if ignore_case else patterns)
+        def as_written(patterns: list[TablePattern]) -> _PatternIndex:
+            return _PatternIndex(map(TablePattern.lower, patterns) if ignore_case else patterns)
 
-        def unquoted(patterns: list[Pattern]) -> _PatternIndex:
+        def unquoted(patterns: list[TablePattern]) -> _PatternIndex:
             return _PatternIndex(
                 it.lower() for it in patterns if not ignore_case and "`" not in it.text
             )
@@ -203,34 +208,34 @@ class TablePatterns:
         return ",".join(self.texts)
 
     @property
-    def inclusions(self) -> tuple[Pattern, ...]:
+    def inclusions(self) -> tuple[TablePattern, ...]:
         """The patterns that include tables in the list, which are those without `!`. With
         `ignore_case`, their names are in lower case.
         """
-        return self._included.patterns
+        return self._inclusion_index.patterns
 
     @property
-    def exclusions(self) -> tuple[Pattern, ...]:
+    def exclusions(self) -> tuple[TablePattern, ...]:
         """The patterns that exclude tables from the list, which are those that begin with `!`. With
         `ignore_case`, their names are in lower case.
         """
-        return self._excluded.patterns
+        return self._exclusion_index.patterns
 
     @property
-    def names(self) -> list[_DatabaseAndTable]:
+    def exact_names(self) -> list[_DatabaseAndTable]:
         """The (database, table) pairs of the inclusion patterns `DB.TABLE` and `DB.*`, with None as
         the table for `DB.*`.
 
         Other patterns are left out, so the pairs describe the whole list only if
         `has_wildcards_or_exclusions` is false.
         """
-        return [key for pattern in self.inclusions if (key := pattern.key)]
+        return [key for pattern in self.inclusions if (key := pattern.exact_lookup_key)]
 
     def most_specific_pattern(self, db: str, table: str) -> str:
         """Return the most specific pattern that includes this table, or "" if it is not
         included.
         """
-        found = self._included.matching(self._fold_case(db), self._fold_case(table))
+        found = self._inclusion_index.matching(self._fold_case(db), self._fold_case(table))
         return found[0].text if found and not self.excludes(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
@@ -240,59 +245,61 @@ class TablePatterns:
         Such a copy finally replaces the table, so a replica needs its rows too. For the same
         reason, the copy of an excluded table never matches.
         """
-        return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[0]
+        return (self._match_cache.get((db, table)) or self._match_and_cache(db, table))[0]
 
     def excludes(self, db: str, table: str) -> bool:
         """Return whether an exclusion pattern (`!`) matches the table. For a temporary table of an
         online schema change, the original table's name counts too.
         """
-        return bool(self._excluded.patterns_excluding(self._fold_case(db), self._fold_case(table)))
+        return bool(
+            self._exclusion_index.patterns_excluding(self._fold_case(db), self._fold_case(table))
+        )
 
     def is_blocked_by_exclusion(self, db: str, table: str) -> bool:
         """Return whether adding the table to the list would have no effect, because a `!` pattern
         excludes it, even in another letter case.
         """
-        slips = self._unquoted_excluded.patterns_excluding(db.lower(), table.lower())
+        slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
         return bool(slips) or self.excludes(db, table)
 
     def may_match_in_database(self, db: str) -> bool:
         """Return whether a table of this database can be in the list, now or in the future."""
         db = self._fold_case(db)
         excluded = [
-            *self._excluded.patterns_for_database(db),
+            *self._exclusion_index.patterns_for_database(db),
             *(
                 it
-                for it in self._unquoted_excluded.patterns_for_database(db.lower())
+                for it in self._lowercase_exclusion_index.patterns_for_database(db.lower())
                 if it.table == ANY_NAME_PATTERN
             ),
         ]
         return any(
-            not any(exclusion.table.covers(pattern.table) for exclusion in excluded)
-            for pattern in self._included.patterns_for_database(db)
+            not any(exclusion.table.matches_all_names_of(pattern.table) for exclusion in excluded)
+            for pattern in self._inclusion_index.patterns_for_database(db)
         )
 
-    def names_database(self, db: str) -> bool:
+    def has_exact_database_name(self, db: str) -> bool:
         """Return whether a pattern without `!` names this database in full, not by a wildcard."""
         db = self._fold_case(db)
         return any(pattern.db.literal == db for pattern in self.inclusions)
 
     def case_error(self, db: str, table: str) -> str:
         """Return an error message if a pattern misses this table only by its case, or else ""."""
-        return (self._verdicts.get((db, table)) or self._match_and_cache(db, table))[1]
+        return (self._match_cache.get((db, table)) or self._match_and_cache(db, table))[1]
 
-    def unmatched(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    def inclusions_without_match(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
         """Return the inclusion patterns that match none of `tables`, which usually indicates a
         typo. Tables that an exclusion removes do not count as matches.
         """
         return self._patterns_without_match(
-            self._included, (it for it in tables if not self.excludes(*it))
+            self._inclusion_index, (it for it in tables if not self.excludes(*it))
         )
 
-    def unmatched_exclusions(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+    def exclusions_without_match(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
         """Return the patterns with `!` that match none of these tables."""
-        return self._patterns_without_match(self._excluded, tables)
+        return self._patterns_without_match(self._exclusion_index, tables)
 
-    def patterns_extended_by(self, more: Sequence[str]) -> list[str]:
+    def patterns_with_tables_added(self, more: Sequence[str]) -> list[str]:
         """Return this list's pattern texts, extended by `more`, whose patterns each name a single
         table.
 
@@ -302,8 +309,8 @@ class TablePatterns:
         lifted = {
             (exclusion.db, exclusion.table)
             for text in (more if self.exclusions else ())
-            for db, table in TablePatterns.of([text], self.ignore_case).names
-            for exclusion in self._excluded.patterns_excluding(db, table or "")
+            for db, table in TablePatterns.from_patterns([text], self.ignore_case).exact_names
+            for exclusion in self._exclusion_index.patterns_excluding(db, table or "")
         }
 
         def is_lifted(text: str) -> bool:
@@ -331,21 +338,24 @@ class TablePatterns:
         """Decide whether the table is in the list, and whether a pattern misses it only by letter
         case. Cache and return both results.
         """
-        included, names = self._included, (self._fold_case(db), self._fold_case(table))
+        included, names = self._inclusion_index, (self._fold_case(db), self._fold_case(table))
         if self.excludes(db, table):
             is_listed, slips = False, []
-        elif included.including(*names) or (
+        elif included.patterns_including(*names) or (
             is_schema_change_copy(table) and included.patterns_for_original_table(*names)
         ):
             # An exclusion that was typed in the wrong case must not expose its table.
-            slips = self._unquoted_excluded.patterns_excluding(db.lower(), table.lower())
+            slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
             is_listed = not slips
         else:
-            is_listed, slips = False, self._unquoted_included.including(db.lower(), table.lower())
-        if len(self._verdicts) >= _CACHED_MATCHES_MAX:
-            self._verdicts.clear()
+            is_listed, slips = (
+                False,
+                self._lowercase_inclusion_index.patterns_including(db.lower(), table.lower()),
+            )
+        if len(self._match_cache) >= _CACHED_MATCHES_MAX:
+            self._match_cache.clear()
         verdict = is_listed, _wrong_case_message(slips[0], db, table) if slips else ""
-        self._verdicts[db, table] = verdict
+        self._match_cache[db, table] = verdict
         return verdict
 
     def _fold_case(self, name: str) -> str:
@@ -374,7 +384,7 @@ def is_schema_change_copy(table: str) -> bool:
     return bool(_original_table_names(table))
 
 
-def _wrong_case_message(pattern: Pattern, db: str, table: str) -> str:
+def _wrong_case_message(pattern: TablePattern, db: str, table: str) -> str:
     seen = f"{db}.*" if pattern.table == ANY_NAME_PATTERN else f"{db}.{table}"
     return (
         f"--tables has {escape_and_truncate(pattern.text)}, but the source "
@@ -415,12 +425,12 @@ def _starts_of_long_originals(table: str) -> list[str]:
     return [name[count:] for count in range(1, len(name) - len(name.lstrip("_")) + 1)]
 
 
-def _parse_table_pattern(text: str) -> Pattern:
+def _parse_table_pattern(text: str) -> TablePattern:
     found = _TABLE_PATTERN_REGEX.fullmatch(text)
     if not found or not is_valid_utf8(text):
         raise ValueError(_syntax_error_text(text))
     sign, db, table = found.groups()
-    return Pattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
+    return TablePattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
 
 
 def _parse_name(name: str, text: str) -> NamePattern:

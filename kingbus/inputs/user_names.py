@@ -20,7 +20,7 @@ _USER_AT_IPV6_REGEX: Final = re.compile(
 )
 
 
-def has_password(name: str, password: str | None) -> bool:
+def name_contains_password(name: str, password: str | None) -> bool:
     """Return whether the user name `name` seems to have been typed as NAME:PASSWORD. `password` is
     the password that was given separately, if any.
 

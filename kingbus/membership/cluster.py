@@ -91,7 +91,7 @@ class Cluster:
     @classmethod
     def from_record(cls, record: record_pb2.Members) -> Self:
         """Build the membership from its stored protobuf record."""
-        members = sorted(map(Member.from_context, record.members), key=lambda member: member.id)
+        members = sorted(map(Member.from_protobuf, record.members), key=lambda member: member.id)
         return cls(
             cluster_id=record.cluster_id,
             index=record.index,
@@ -105,7 +105,7 @@ class Cluster:
         return record_pb2.Members(
             cluster_id=self.cluster_id,
             index=self.index,
-            members=[member.to_context() for member in self.members],
+            members=[member.to_protobuf() for member in self.members],
             removed=sorted(self.removed),
             removed_names=sorted(self.removed_names),
         )
@@ -166,28 +166,28 @@ class Cluster:
         """The ids of the voting members. While a voter is being replaced, these are the voters
         after the replacement.
         """
-        return tuple(m.id for m in self.members if not m.learner and not m.leaving)
+        return tuple(m.id for m in self.members if not m.learner and not m.is_outgoing_voter)
 
     @property
-    def outgoing(self) -> tuple[int, ...]:
+    def outgoing_voter_ids(self) -> tuple[int, ...]:
         """While a voter is being replaced (Raft's joint configuration), the ids of the voters
         before the replacement. Otherwise empty.
         """
         if not self.is_joint:
             return ()
-        return tuple(m.id for m in self.members if not m.learner and not m.entering)
+        return tuple(m.id for m in self.members if not m.learner and not m.is_incoming_voter)
 
     @property
     def is_joint(self) -> bool:
         """Whether a voter is being replaced, so that the old and the new voters must both agree."""
-        return any(member.entering or member.leaving for member in self.members)
+        return any(member.is_incoming_voter or member.is_outgoing_voter for member in self.members)
 
     @property
     def learners(self) -> tuple[int, ...]:
         """Ids of the learners."""
         return tuple(member.id for member in self.members if member.learner)
 
-    def emptied(self) -> Self:
+    def without_members(self) -> Self:
         """Return a copy of this cluster without any members. A new node starts from that state, and
         adds the members by replaying the Raft log.
         """
@@ -269,8 +269,8 @@ class Cluster:
                 replaced = self.require(change.replaced)
                 others = (
                     *(member for member in others if member.id != replaced.id),
-                    replace(known.promoted(), entering=True),
-                    replace(replaced, leaving=True),
+                    replace(known.promoted(), is_incoming_voter=True),
+                    replace(replaced, is_outgoing_voter=True),
                 )
             case ChangeKind.REMOVE:
                 removed |= {change.member.id}
@@ -286,12 +286,14 @@ class Cluster:
         """
         assert self.is_joint
         assert index > self.index, (index, self.index)
-        leaving = [member for member in self.members if member.leaving]
+        leaving = [member for member in self.members if member.is_outgoing_voter]
         return replace(
             self,
             index=index,
             members=tuple(
-                replace(member, entering=False) for member in self.members if not member.leaving
+                replace(member, is_incoming_voter=False)
+                for member in self.members
+                if not member.is_outgoing_voter
             ),
             removed=self.removed | {member.id for member in leaving},
             removed_names=self.removed_names | {member.name for member in leaving},
@@ -383,7 +385,7 @@ def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
     owners: dict[str, str] = {}
 
     def add_problem(message: str, got: str) -> None:
-        problems.append(ConfigProblem(key="initial-cluster", message=message, got=got))
+        problems.append(ConfigProblem(key="initial-cluster", message=message, invalid_value=got))
 
     for part in filter(None, (piece.strip() for piece in text.split(","))):
         name, equals, url = part.partition("=")

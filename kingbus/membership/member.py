@@ -98,8 +98,8 @@ class Member:
     """One member of the cluster, with its URLs in normal form.
 
     `promote` marks a learner that is promoted once it has caught up. While one voter replaces
-    another, each votes in one half of a joint configuration: the `entering` member in the new half,
-    and the `leaving` member in the old half.
+    another, each votes in one half of a joint configuration: the `is_incoming_voter` member in the
+    new half, and the `is_outgoing_voter` member in the old half.
     """
 
     id: int
@@ -108,11 +108,11 @@ class Member:
     admin_urls: tuple[str, ...] = ()
     learner: bool = False
     promote: bool = False
-    entering: bool = False
-    leaving: bool = False
+    is_incoming_voter: bool = False
+    is_outgoing_voter: bool = False
 
     @classmethod
-    def from_context(cls, context: command_pb2.MemberContext) -> Self:
+    def from_protobuf(cls, context: command_pb2.MemberContext) -> Self:
         """Build a member from its protobuf form in a membership change or a stored record."""
         return cls(
             id=context.member_id,
@@ -121,11 +121,11 @@ class Member:
             admin_urls=tuple(context.admin_urls),
             learner=context.learner,
             promote=context.promote,
-            entering=context.entering,
-            leaving=context.leaving,
+            is_incoming_voter=context.entering,
+            is_outgoing_voter=context.leaving,
         )
 
-    def to_context(self) -> command_pb2.MemberContext:
+    def to_protobuf(self) -> command_pb2.MemberContext:
         """Convert the member to its protobuf form for a membership change or a stored record."""
         return command_pb2.MemberContext(
             member_id=self.id,
@@ -134,8 +134,8 @@ class Member:
             admin_urls=self.admin_urls,
             learner=self.learner,
             promote=self.promote,
-            entering=self.entering,
-            leaving=self.leaving,
+            entering=self.is_incoming_voter,
+            leaving=self.is_outgoing_voter,
         )
 
     @property

@@ -8,7 +8,7 @@ from kingbus.mysql.errors import PacketTooLargeError
 from kingbus.mysql.messages import decode_err, decode_utf8_lossy
 from kingbus.mysql.packet import HEADER_SIZE, PacketReader
 from kingbus.mysql.raw_result import RawResult
-from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, WIDE, Charset
+from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, WIDE_CHARSETS, Charset
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
 
@@ -56,12 +56,12 @@ class AnswerReader:
             raise PacketTooLargeError(self._size, ANSWER_BYTES_MAX)
         self._packets.feed(data)
         while (packet := self._packets.next_packet()) is not None:
-            self._take(packet.payload)
+            self._handle_payload(packet.payload)
             if not self._lists_left:
                 return True
         return False
 
-    def _take(self, payload: bytes) -> None:
+    def _handle_payload(self, payload: bytes) -> None:
         if payload.startswith(b"\xff"):
             raise decode_err(payload)
         if not self.payloads:
@@ -75,7 +75,7 @@ class AnswerReader:
 
     def _read_first_packet(self, reader: PayloadFieldReader) -> None:
         if self._prepares:
-            reader.take(5, "statement id")
+            reader.read_bytes(5, "statement id")
             counts = reader.uint(2, "number of columns"), reader.uint(2, "number of parameters")
             self._lists_left = sum(map(bool, counts))
         elif reader.lenenc_int("number of columns"):
@@ -87,7 +87,7 @@ class AnswerReader:
             self.status = ServerStatus(reader.uint(2, "status") & _SESSION_STATUS_FLAGS)
 
 
-def result_of(payloads: Sequence[bytes]) -> ResultSet | None:
+def decode_text_result_set(payloads: Sequence[bytes]) -> ResultSet | None:
     """Decode a text-protocol answer into a result set of strings and NULLs; None for OK."""
     raw = RawResult.decode(payloads, binary=False)
     if raw is None:
@@ -121,21 +121,21 @@ class SentinelQuery:
     character set.
     """
 
-    _BEFORE_NAMES: Final = 9
+    _BYTES_BEFORE_COLUMN_NAMES: Final = 9
     """The number of bytes in a result set before the names in its first column definition: the
     packet with the column count, and the next packet's header.
     """
 
     def __init__(self, name: str) -> None:
         self.command = encode_query_command(f"SELECT _utf8mb4'' AS `{name}`")
-        self._forms = {_encode_column_names(name, charset) for charset in (UTF8, *WIDE)}
+        self._forms = {_encode_column_names(name, charset) for charset in (UTF8, *WIDE_CHARSETS)}
         self._held = b""
         self.answer = b""
         """The first bytes of the server's response to the sentinel query itself. Empty until that
         response has been found in the stream.
         """
 
-    def earlier(self, data: bytes) -> bytes:
+    def extract_earlier_responses(self, data: bytes) -> bytes:
         """Process the next bytes from the server, and return the bytes that certainly precede the
         response to the sentinel query.
 
@@ -144,7 +144,7 @@ class SentinelQuery:
         data = self._held + data
         found = max(map(data.find, self._forms))
         begin = len(data) - max(map(len, self._forms)) if found < 0 else found
-        end = max(0, begin - self._BEFORE_NAMES)
+        end = max(0, begin - self._BYTES_BEFORE_COLUMN_NAMES)
         self._held = data[end:]
         if found >= 0:
             self.answer = self._held

@@ -175,21 +175,21 @@ class Verifier:
     """The stored form of a password. `native` is None if that plugin is not allowed."""
 
     salt: bytes = field(repr=False)
-    digest: bytes = field(repr=False)
+    scrypt_digest: bytes = field(repr=False)
     native: bytes | None = field(repr=False)
 
     def check_password(self, password: bytes) -> bool:
         """Return whether this is the password. It takes about 50 ms, so call it off the event
         loop.
         """
-        return hmac.compare_digest(_scrypt(password, self.salt), self.digest)
+        return hmac.compare_digest(_scrypt(password, self.salt), self.scrypt_digest)
 
     @property
-    def sha2(self) -> bytes:
+    def encoded_scrypt_hash(self) -> bytes:
         """The stored form of the salted password hash: the version byte 1, 20 bytes of salt, and 32
         bytes of scrypt digest.
         """
-        return _VERIFIER_FORMAT_VERSION + self.salt + self.digest
+        return _VERIFIER_FORMAT_VERSION + self.salt + self.scrypt_digest
 
     @classmethod
     def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
@@ -204,7 +204,7 @@ class Verifier:
         if len(sha2) != 1 + SALT_SIZE + SHA256_SIZE or len(native) not in {0, SHA1_SIZE}:
             raise VerifierError("the stored verifier of a password is damaged")
         return cls(
-            salt=sha2[1 : 1 + SALT_SIZE], digest=sha2[1 + SALT_SIZE :], native=native or None
+            salt=sha2[1 : 1 + SALT_SIZE], scrypt_digest=sha2[1 + SALT_SIZE :], native=native or None
         )
 
 
@@ -226,7 +226,7 @@ def make_verifier(password: bytes, *, salt: bytes, native: bool = True) -> Verif
     check_password(password)
     return Verifier(
         salt=salt,
-        digest=_scrypt(password, salt),
+        scrypt_digest=_scrypt(password, salt),
         native=native_digest(password) if native else None,
     )
 
@@ -241,21 +241,25 @@ class Account:
     """A user's account as authentication sees it.
 
     `fast_digest` is SHA256(SHA256(password)) after a full login, and otherwise None. An unknown
-    user gets an account that accepts no password, so that the exchange is the same. `retained` is
-    the account with the previous password, if that is still valid.
+    user gets an account that accepts no password, so that the exchange is the same.
+    `previous_password_account` is the account with the previous password, if that is still valid.
     """
 
     user: str
     verifier: Verifier | None = field(repr=False)
     fast_digest: bytes | None = field(default=None, repr=False)
-    retained: "Account | None" = field(default=None, repr=False)
+    previous_password_account: "Account | None" = field(default=None, repr=False)
 
     @property
     def current_and_retained(self) -> "tuple[Account, ...]":
         """The account variants that a login is checked against: first with the current password,
         then with the old password if RETAIN CURRENT PASSWORD has kept it valid.
         """
-        return (self,) if self.retained is None else (self, self.retained)
+        return (
+            (self,)
+            if self.previous_password_account is None
+            else (self, self.previous_password_account)
+        )
 
     @property
     def has_sha2_only(self) -> bool:

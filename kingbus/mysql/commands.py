@@ -42,14 +42,14 @@ class Query:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Prepare:
+class PrepareStatement:
     """COM_STMT_PREPARE. The text may contain a password, so repr does not show it."""
 
     sql: str = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Execute:
+class ExecuteStatement:
     """COM_STMT_EXECUTE. Parameters are not supported."""
 
     statement_id: int
@@ -80,7 +80,7 @@ class Quit:
 
 
 @dataclass(frozen=True, slots=True)
-class Statistics:
+class StatisticsCommand:
     """COM_STATISTICS, which is answered with one packet of plain text."""
 
 
@@ -141,13 +141,13 @@ class UnknownCommand:
 
 AnyCommand = (
     Query
-    | Prepare
-    | Execute
+    | PrepareStatement
+    | ExecuteStatement
     | CloseStatement
     | ResetStatement
     | Ping
     | Quit
-    | Statistics
+    | StatisticsCommand
     | ResetConnection
     | SetOption
     | InitDb
@@ -170,9 +170,9 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
         case Command.QUERY:
             return _decode_query(reader, capabilities, charset)
         case Command.STMT_PREPARE:
-            return Prepare(sql=_decode_sql_text(reader.rest(), charset))
+            return PrepareStatement(sql=_decode_sql_text(reader.read_remaining_bytes(), charset))
         case Command.STMT_EXECUTE:
-            return Execute(statement_id=reader.uint(4, "statement id"))
+            return ExecuteStatement(statement_id=reader.uint(4, "statement id"))
         case Command.STMT_CLOSE:
             return CloseStatement(statement_id=reader.uint(4, "statement id"))
         case Command.STMT_RESET:
@@ -182,9 +182,9 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
         case Command.QUIT:
             return Quit()
         case Command.INIT_DB:
-            return InitDb(name=decode_utf8_lossy(reader.rest()))
+            return InitDb(name=decode_utf8_lossy(reader.read_remaining_bytes()))
         case Command.STATISTICS:
-            return Statistics()
+            return StatisticsCommand()
         case Command.RESET_CONNECTION:
             return ResetConnection()
         case Command.SET_OPTION:
@@ -202,7 +202,7 @@ def decode_command(payload: bytes, *, capabilities: Capability, charset: int) ->
 def _decode_query(reader: PayloadFieldReader, capabilities: Capability, charset: int) -> Query:
     if capabilities & Capability.QUERY_ATTRIBUTES:
         _skip_query_attributes(reader)
-    return Query(sql=_decode_sql_text(reader.rest(), charset))
+    return Query(sql=_decode_sql_text(reader.read_remaining_bytes(), charset))
 
 
 def _decode_sql_text(text: bytes, charset: int) -> str:
@@ -227,7 +227,7 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
         raise MalformedPacketError(
             f"the query has {count} query attributes, at most {QUERY_ATTRIBUTES_MAX} are allowed"
         )
-    nulls = reader.take((count + 7) // 8, "null bitmap of query attributes")
+    nulls = reader.read_bytes((count + 7) // 8, "null bitmap of query attributes")
     if reader.uint(1, "new-parameters flag") != 1:
         raise MalformedPacketError("the client sent query attributes without their types")
     types = []
@@ -238,7 +238,7 @@ def _skip_query_attributes(reader: PayloadFieldReader) -> None:
         if nulls[index // 8] >> (index % 8) & 1:
             continue
         if column_type in BINARY_VALUE_WIDTHS:
-            reader.take(BINARY_VALUE_WIDTHS[column_type], "query attribute")
+            reader.read_bytes(BINARY_VALUE_WIDTHS[column_type], "query attribute")
         elif column_type in _TEMPORAL_TYPES:
             reader.length_prefixed_bytes("query attribute")
         else:
@@ -266,16 +266,19 @@ def _decode_binlog_dump(reader: PayloadFieldReader) -> BinlogDump:
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
     return BinlogDump(
-        file=_decode_file_name(reader.rest()), position=position, flags=flags, server_id=server_id
+        file=_decode_file_name(reader.read_remaining_bytes()),
+        position=position,
+        flags=flags,
+        server_id=server_id,
     )
 
 
 def _decode_binlog_dump_gtid(reader: PayloadFieldReader) -> BinlogDumpGtid:
     flags = DumpFlag(reader.uint(2, "dump flags"))
     server_id = reader.uint(4, "server id")
-    file = _decode_file_name(reader.take(reader.uint(4, "file name length"), "file name"))
+    file = _decode_file_name(reader.read_bytes(reader.uint(4, "file name length"), "file name"))
     position = reader.uint(8, "position")
-    gtid_set = reader.take(reader.uint(4, "GTID set length"), "GTID set")
+    gtid_set = reader.read_bytes(reader.uint(4, "GTID set length"), "GTID set")
     if _count_gtid_servers(gtid_set) > GTID_SERVERS_MAX:
         raise TooManyServersError(GTID_SERVERS_MAX)
     return BinlogDumpGtid(

@@ -173,7 +173,7 @@ class FrameReader:
         """Append received bytes."""
         self._buffer += data
 
-    def next_piece(self) -> bytes | None:
+    def next_frame_content(self) -> bytes | None:
         """Return the content of the next frame, or None while the frame is incomplete.
 
         Do not use the reader again after MalformedPacketError or PacketsOutOfOrderError.

@@ -36,7 +36,7 @@ class ClientMemory:
         self._all_max = all_max
         self.held = 0
 
-    def change(self, before: int, after: int) -> None:
+    def update_usage(self, before: int, after: int) -> None:
         """Update the total when one client's memory use changes from `before` to `after` bytes.
         Raises error 4081 if the limit would be exceeded.
         """
@@ -61,13 +61,13 @@ class Share:
         self._memory = memory
         self.held = 0
 
-    def hold(self, size: int) -> None:
+    def set_reserved_bytes(self, size: int) -> None:
         """Set the number of bytes that this client uses for this purpose. Raises
         MemoryExceededError, and changes nothing, if all clients together would exceed the limit.
         """
         if size != self.held:
-            self._memory.change(self.held, size)
+            self._memory.update_usage(self.held, size)
             self.held = size
 
     def __del__(self) -> None:
-        self._memory.change(self.held, 0)
+        self._memory.update_usage(self.held, 0)

@@ -71,13 +71,13 @@ class Greeting:
             raise MalformedPacketError(f"protocol version {version} is not {PROTOCOL_VERSION}")
         server_version = decode_utf8_lossy(reader.nul_terminated_bytes("server version"))
         thread_id = reader.uint(4, "thread id")
-        head = reader.take(_SALT_FIRST_PART_BYTES, "salt")
-        reader.take(1, "filler")
+        head = reader.read_bytes(_SALT_FIRST_PART_BYTES, "salt")
+        reader.read_bytes(1, "filler")
         low = reader.uint(2, "capabilities")
         charset = reader.uint(1, "character set")
         status = ServerStatus(reader.uint(2, "status") & 0x3)
         high = reader.uint(2, "capabilities")
-        reader.take(11, "filler")
+        reader.read_bytes(11, "filler")
         tail = reader.nul_terminated_bytes("salt")
         plugin = decode_utf8_lossy(reader.nul_bytes_or_rest())
         return cls(
@@ -174,7 +174,7 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
             raise BadHandshakeError("the client does not speak the 4.1 protocol")
         max_packet_size = reader.uint(4, "maximum packet size")
         charset = reader.uint(1, "character set")
-        reader.take(23, "filler")
+        reader.read_bytes(23, "filler")
         if capabilities & Capability.SSL and len(payload) == _SSL_REQUEST_SIZE:
             return SslRequest(
                 capabilities=capabilities, max_packet_size=max_packet_size, charset=charset
@@ -281,7 +281,7 @@ def decode_err(payload: bytes) -> MySQLError:
     if reader.uint(1, "packet type") != 0xFF:
         raise MalformedPacketError("expected a MySQL error packet, but this is not an ERR packet")
     code = reader.uint(2, "error number")
-    text = reader.rest()
+    text = reader.read_remaining_bytes()
     if text[:1] == b"#":
         return MySQLError(
             max(code, 1),

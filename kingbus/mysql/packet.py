@@ -57,7 +57,7 @@ class PacketReader:
         self._buffer += data
 
     @property
-    def buffered(self) -> int:
+    def buffered_byte_count(self) -> int:
         """The number of received bytes that are not part of a complete payload yet."""
         return len(self._buffer) + self._parts_size
 

@@ -40,7 +40,7 @@ def is_command_line_client(attributes: Mapping[str, str]) -> bool:
     return _program_name(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
 
 
-def refusal(attributes: Mapping[str, str]) -> MySQLError | None:
+def backup_program_refusal(attributes: Mapping[str, str]) -> MySQLError | None:
     """Return the error for a program that copies tables, or None if the client may log in."""
     program = _program_name(attributes)
     return relay_has_no_tables_error(program) if program in BACKUP_PROGRAM_NAMES else None

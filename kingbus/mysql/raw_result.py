@@ -35,8 +35,8 @@ class RawColumn:
     """
 
     names: list[bytes]
-    fields: bytes
-    wide: Charset | None
+    fixed_length_fields: bytes
+    wide_charset: Charset | None
     """The character set of the column's names if that is a wide one, such as UTF-16; else None."""
     has_wide_values: bool = False
 
@@ -44,48 +44,51 @@ class RawColumn:
     def decode(cls, payload: bytes) -> Self:
         reader = PayloadFieldReader(payload)
         names = [reader.lenenc_bytes("name of a column") for _ in range(6)]
-        fields = reader.take(_COLUMN_TYPE_OFFSET + 1, "type of a column") + reader.rest()
+        fields = (
+            reader.read_bytes(_COLUMN_TYPE_OFFSET + 1, "type of a column")
+            + reader.read_remaining_bytes()
+        )
         return cls(names, fields, CHARSET_BY_ENCODED_CATALOG.get(names[0]))
 
     def encode(self) -> bytes:
-        return b"".join(map(_encode_lenenc_bytes, self.names)) + self.fields
+        return b"".join(map(_encode_lenenc_bytes, self.names)) + self.fixed_length_fields
 
     @property
     def charset(self) -> Charset:
         """The character set that this column's definition declares for its text values. An unknown
         collation counts as the character set of the column's names.
         """
-        collation = int.from_bytes(self.fields[_COLLATION_SLICE], "little")
-        return CHARSET_BY_COLLATION.get(collation, self.wide or UTF8)
+        collation = int.from_bytes(self.fixed_length_fields[_COLLATION_SLICE], "little")
+        return CHARSET_BY_COLLATION.get(collation, self.wide_charset or UTF8)
 
-    def _name(self, at: int) -> str:
-        return self.names[at].decode((self.wide or UTF8).codec, "replace")
+    def _decode_name_at(self, at: int) -> str:
+        return self.names[at].decode((self.wide_charset or UTF8).codec, "replace")
 
-    def sent(self, cell: bytes | None) -> bytes | None:
+    def to_original_charset(self, cell: bytes | None) -> bytes | None:
         """Convert a value of this column from UTF-8 back to the UTF-16 or UTF-32 in which the
         server sent it. Other values are returned unchanged.
         """
-        if cell and self.wide and self.has_wide_values:
-            return self.wide.encode(decode_utf8_lossy(cell))
+        if cell and self.wide_charset and self.has_wide_values:
+            return self.wide_charset.encode(decode_utf8_lossy(cell))
         return cell
 
     @property
     def label(self) -> str:
-        return self._name(_LABEL)
+        return self._decode_name_at(_LABEL)
 
     def rename(self, label: str) -> None:
-        self.names[_LABEL] = (self.wide or UTF8).encode(label)
+        self.names[_LABEL] = (self.wide_charset or UTF8).encode(label)
 
     def is_named(self, *names: str) -> bool:
         """Return whether the column's label or original name is one of these lower-case names."""
-        return any(self._name(at).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
+        return any(self._decode_name_at(at).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
 
     @property
-    def width(self) -> int:
+    def binary_value_width(self) -> int:
         """The fixed size of the column's values in a binary row; 0 if each value has its own
         length.
         """
-        return BINARY_VALUE_WIDTHS.get(self.fields[_COLUMN_TYPE_OFFSET], 0)
+        return BINARY_VALUE_WIDTHS.get(self.fixed_length_fields[_COLUMN_TYPE_OFFSET], 0)
 
 
 @dataclass(slots=True)
@@ -93,13 +96,13 @@ class RawResult:
     """A MySQL server's result set whose values are kept as undecoded bytes, so that it can be
     edited and encoded again.
 
-    `binary` is true for the binary row format of prepared statements. `ends` holds the two EOF
-    packets that follow the columns and the rows.
+    `binary` is true for the binary row format of prepared statements. `eof_packets` holds the two
+    EOF packets that follow the columns and the rows.
     """
 
     columns: list[RawColumn]
     rows: list[Row]
-    ends: tuple[bytes, bytes]
+    eof_packets: tuple[bytes, bytes]
     binary: bool
 
     @classmethod
@@ -115,17 +118,19 @@ class RawResult:
             for payload in payloads[count + 2 : -1]
         ]
         for at, column in enumerate(columns):
-            if column.wide and not (binary and column.width):
-                column.has_wide_values = _convert_to_utf8(rows, at, column.wide)
+            if column.wide_charset and not (binary and column.binary_value_width):
+                column.has_wide_values = _convert_to_utf8(rows, at, column.wide_charset)
         return cls(columns, rows, (payloads[len(columns) + 1], payloads[-1]), binary)
 
     @property
     def names(self) -> list[str]:
         return [column.label for column in self.columns]
 
-    def place_of(self, *names: str) -> int | None:
+    def find_text_column_index(self, *names: str) -> int | None:
         """Return the index of the first text column that has one of these names, or None."""
-        texts = ((at, column) for at, column in enumerate(self.columns) if not column.width)
+        texts = (
+            (at, column) for at, column in enumerate(self.columns) if not column.binary_value_width
+        )
         return next((at for at, column in texts if column.is_named(*names)), None)
 
     def encode(self) -> list[bytes]:
@@ -133,20 +138,20 @@ class RawResult:
         return [
             lenenc_int(len(self.columns)),
             *(column.encode() for column in self.columns),
-            self.ends[0],
+            self.eof_packets[0],
             *map(self._encode_row, self.rows),
-            self.ends[1],
+            self.eof_packets[1],
         ]
 
     def _encode_row(self, row: Row) -> bytes:
-        row = list(map(RawColumn.sent, self.columns, row))
+        row = list(map(RawColumn.to_original_charset, self.columns, row))
         if not self.binary:
             return b"".join(
                 _NULL_VALUE_MARKER if cell is None else _encode_lenenc_bytes(cell) for cell in row
             )
         nulls = sum(1 << at for at, cell in enumerate(row, NULL_BITMAP_OFFSET) if cell is None)
         cells = (
-            cell if column.width else _encode_lenenc_bytes(cell)
+            cell if column.binary_value_width else _encode_lenenc_bytes(cell)
             for column, cell in zip(self.columns, row, strict=True)
             if cell is not None
         )
@@ -186,7 +191,7 @@ def _decode_text_row(
     row: Row = []
     for _ in columns:
         if payload.startswith(_NULL_VALUE_MARKER, len(payload) - reader.remaining):
-            reader.take(1, "NULL")
+            reader.read_bytes(1, "NULL")
             row.append(None)
         else:
             row.append(reader.lenenc_bytes("value"))
@@ -194,14 +199,14 @@ def _decode_text_row(
 
 
 def _decode_binary_row(reader: PayloadFieldReader, _: bytes, columns: Sequence[RawColumn]) -> Row:
-    reader.take(1, "header of a row")
-    nulls = int.from_bytes(reader.take(_null_bitmap_size(columns), "NULL bitmap"), "little")
+    reader.read_bytes(1, "header of a row")
+    nulls = int.from_bytes(reader.read_bytes(_null_bitmap_size(columns), "NULL bitmap"), "little")
     row: Row = []
     for at, column in enumerate(columns, NULL_BITMAP_OFFSET):
         if nulls >> at & 1:
             row.append(None)
-        elif column.width:
-            row.append(reader.take(column.width, "value"))
+        elif column.binary_value_width:
+            row.append(reader.read_bytes(column.binary_value_width, "value"))
         else:
             row.append(reader.lenenc_bytes("value"))
     return row

@@ -10,12 +10,13 @@ from kingbus.mysql.constants import CHARSET_BINARY, CHARSET_UTF8MB4, LATIN1_CHAR
 class Charset:
     """A MySQL character set and its Python codec.
 
-    `collation` is the id of its default collation, and `width` the most bytes per character.
+    `collation` is the id of its default collation, and `bytes_per_char_max` the most bytes per
+    character.
     """
 
     name: str
     collation: int
-    width: int
+    bytes_per_char_max: int
     codec: str
 
     def encode(self, text: str) -> bytes:
@@ -25,7 +26,7 @@ class Charset:
 
 UTF8: Final = Charset("utf8mb4", CHARSET_UTF8MB4, 4, "utf-8")
 _LATIN1: Final = Charset("latin1", 8, 1, "cp1252")
-WIDE: Final = (
+WIDE_CHARSETS: Final = (
     Charset("utf32", 60, 4, "utf-32-be"),
     Charset("utf16", 54, 4, "utf-16-be"),
     Charset("utf16le", 56, 4, "utf-16-le"),
@@ -34,7 +35,12 @@ WIDE: Final = (
 """The character sets in which even ASCII takes several bytes. Servers accept no statements in
 them.
 """
-_SUPPORTED_CHARSETS: Final = (UTF8, _LATIN1, Charset("binary", CHARSET_BINARY, 1, "utf-8"), *WIDE)
+_SUPPORTED_CHARSETS: Final = (
+    UTF8,
+    _LATIN1,
+    Charset("binary", CHARSET_BINARY, 1, "utf-8"),
+    *WIDE_CHARSETS,
+)
 CHARSET_BY_NAME: Final = {each.name: each for each in _SUPPORTED_CHARSETS}
 CHARSET_BY_COLLATION: Final = {
     each.collation: each for each in _SUPPORTED_CHARSETS
@@ -51,5 +57,5 @@ KNOWN_CHARSET_NAMES: Final = frozenset((*CHARSET_BY_NAME, *_UNCONVERTED_CHARSET_
 COLUMN_CATALOG_NAME: Final = "def"
 """The first name in every column definition. Servers convert it like any other text."""
 CHARSET_BY_ENCODED_CATALOG: Final = {
-    each.encode(COLUMN_CATALOG_NAME): each for each in reversed(WIDE)
+    each.encode(COLUMN_CATALOG_NAME): each for each in reversed(WIDE_CHARSETS)
 }

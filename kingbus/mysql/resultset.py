@@ -55,8 +55,8 @@ class Column:
     """The definition of one column in a result set that the relay sends to a MySQL client.
 
     `length` is in bytes and only used for text. `flags` need not include BINARY, which is added for
-    all numbers and times. The values of an `is_verbatim` column, such as binlog file names, are not
-    converted to `character_set_results`, as in MySQL.
+    all numbers and times. The values of an `skips_charset_conversion` column, such as binlog file
+    names, are not converted to `character_set_results`, as in MySQL.
     """
 
     name: str
@@ -64,14 +64,14 @@ class Column:
     length: int = 1024
     table: str = ""
     flags: ColumnFlag = _NO_FLAGS
-    is_verbatim: bool = False
+    skips_charset_conversion: bool = False
 
-    def is_converted(self, *, is_mariadb: bool) -> bool:
+    def uses_result_charset(self, *, is_mariadb: bool) -> bool:
         """Return whether values are sent in the results' character set; MySQL's integers and times
         are not.
         """
         is_text = self.type in _TEXT_COLUMN_TYPES or self.type is ColumnType.NEWDECIMAL
-        return (is_text or is_mariadb) and not self.is_verbatim
+        return (is_text or is_mariadb) and not self.skips_charset_conversion
 
     def encode(self, charset: Charset = UTF8) -> bytes:
         """Encode the column definition as a payload (ColumnDefinition41)."""
@@ -88,7 +88,10 @@ class Column:
             .lenenc_int(0x0C)
             .uint(2, charset.collation if text else CHARSET_BINARY)
             .uint(
-                4, self.length * charset.width // UTF8.width if text else _DISPLAY_WIDTHS[self.type]
+                4,
+                self.length * charset.bytes_per_char_max // UTF8.bytes_per_char_max
+                if text
+                else _DISPLAY_WIDTHS[self.type],
             )
             .uint(1, self.type)
             .uint(2, flags)
@@ -126,7 +129,7 @@ class ResultSet:
         if not deprecate_eof:
             payloads.append(encode_eof(status))
         charsets = [
-            charset if column.is_converted(is_mariadb=is_mariadb) else UTF8
+            charset if column.uses_result_charset(is_mariadb=is_mariadb) else UTF8
             for column in self.columns
         ]
         if binary:

@@ -6,11 +6,13 @@ they differ from it.
 
 To use it, send `greeting()`. Then pass received bytes to `receive_data` and call `next_event` until
 it returns NEED_DATA (more bytes are needed) or PAUSED (an answer is due). Send the bytes of a
-`Send` event at once. After a `ProtocolError` from `next_event`, send `send_error(error)` and close.
+`SendToClient` event at once. After a `ProtocolError` from `next_event`, send `send_error(error)`
+and close.
 
-During the login, answer `LoginRequest` with `set_account`. `Send` events follow, and maybe a
-`CheckPassword`, which is answered with `password_checked`. Finally answer `LoginAccepted` with
-`accept_login`, or `LoginRefused` with `send_error`. The exchange is the same for an unknown user.
+During the login, answer `LoginRequest` with `set_account`. `SendToClient` events follow, and maybe
+a `PasswordCheckRequest`, which is answered with `password_checked`. Finally answer `LoginAccepted`
+with `accept_login`, or `LoginRefused` with `send_error`. The exchange is the same for an unknown
+user.
 """
 
 from collections.abc import Iterable, Mapping
@@ -66,7 +68,7 @@ _EMPTY_PASSWORD_RESPONSES = frozenset({b"", b"\0"})
 """Responses for an empty password; caching_sha2_password ends it with NUL."""
 
 
-class Phase(Enum):
+class ConnectionPhase(Enum):
     """The phase of a client connection. In some phases the protocol waits for the calling code
     instead of the client.
     """
@@ -86,19 +88,19 @@ class Phase(Enum):
     CLOSED = auto()
 
 
-class Wait(Enum):
+class NoEventReason(Enum):
     """The reason why `next_event` has no event: it needs more bytes, or waits for the caller."""
 
     NEED_DATA = auto()
     PAUSED = auto()
 
 
-NEED_DATA: Final = Wait.NEED_DATA
-PAUSED: Final = Wait.PAUSED
+NEED_DATA: Final = NoEventReason.NEED_DATA
+PAUSED: Final = NoEventReason.PAUSED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Send:
+class SendToClient:
     """A protocol event that tells the caller to send `data` to the MySQL client immediately."""
 
     data: bytes = field(repr=False)
@@ -123,7 +125,7 @@ class LoginRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CheckPassword:
+class PasswordCheckRequest:
     """A password to check against the account's verifier; answer with `password_checked`."""
 
     password: bytes = field(repr=False)
@@ -151,20 +153,20 @@ class LoginRefused:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DumpInput:
+class ClientPacketDuringDump:
     """A packet that the client sent during a dump (a semi-sync acknowledgement)."""
 
     payload: bytes
 
 
 Event = (
-    Send
+    SendToClient
     | TlsRequested
     | LoginRequest
-    | CheckPassword
+    | PasswordCheckRequest
     | LoginAccepted
     | LoginRefused
-    | DumpInput
+    | ClientPacketDuringDump
     | AnyCommand
 )
 
@@ -221,7 +223,7 @@ class ServerConnection:
         self._read_dump_input = False
         self._passes_through = False
         self._last_command = b""
-        self.phase = Phase.GREETING
+        self.phase = ConnectionPhase.GREETING
         self.capabilities = Capability(0)
         self.status = ServerStatus.AUTOCOMMIT
         """The status flags of OK and EOF packets; the caller updates them."""
@@ -234,7 +236,7 @@ class ServerConnection:
         During a binlog dump, the bytes are discarded unless `begin_dump` was called with
         `read_input`.
         """
-        if self.phase is Phase.DUMP and not self._read_dump_input:
+        if self.phase is ConnectionPhase.DUMP and not self._read_dump_input:
             return
         self._reader.feed(data)
 
@@ -243,7 +245,7 @@ class ServerConnection:
         """Whether the client has sent an incomplete packet."""
         return self._reader.has_partial_packet
 
-    def next_event(self) -> Event | Wait:
+    def next_event(self) -> Event | NoEventReason:
         """Parse the buffered input and return the next protocol event, such as a login request or a
         command.
 
@@ -252,7 +254,7 @@ class ServerConnection:
         """
         if self._events:
             return self._events.pop(0)
-        if self.phase is Phase.CLOSED:
+        if self.phase is ConnectionPhase.CLOSED:
             return NEED_DATA
         if self.phase in _PHASES_WAITING_FOR_CALLER:
             return PAUSED
@@ -260,34 +262,34 @@ class ServerConnection:
             packet = self._reader.next_packet()
             # Set this connection's share of the client memory limit to the size of the buffered
             # input. This also releases the bytes counted for the previous response.
-            self._share.hold(self._reader.buffered)
+            self._share.set_reserved_bytes(self._reader.buffered_byte_count)
             if packet is None:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
             return self._handle_packet(packet.payload)
         except (PacketTooLargeError, MemoryExceededError):
             self._sequence = (self._reader.expected_sequence + 1) & 0xFF
-            self.phase = Phase.FAILED
+            self.phase = ConnectionPhase.FAILED
             raise
         except ProtocolError:
-            self.phase = Phase.FAILED
+            self.phase = ConnectionPhase.FAILED
             raise
 
-    def _handle_packet(self, payload: bytes) -> Event | Wait:
+    def _handle_packet(self, payload: bytes) -> Event | NoEventReason:
         match self.phase:
-            case Phase.LOGIN:
+            case ConnectionPhase.LOGIN:
                 return self._handle_handshake_response(payload)
-            case Phase.AUTH_SWITCH:
+            case ConnectionPhase.AUTH_SWITCH:
                 self._check_scramble(payload)
-            case Phase.FULL_AUTH:
+            case ConnectionPhase.FULL_AUTH:
                 self._handle_full_auth(payload)
-            case Phase.COMMAND:
-                self.phase = Phase.ANSWER
+            case ConnectionPhase.COMMAND:
+                self.phase = ConnectionPhase.ANSWER
                 self._reader.expected_sequence = 0
                 return self._decode_command(payload)
-            case Phase.DUMP:
+            case ConnectionPhase.DUMP:
                 self._reader.expected_sequence = 0
-                return DumpInput(payload=payload)
+                return ClientPacketDuringDump(payload=payload)
             case _:
                 raise AssertionError(self.phase)
         return self.next_event()
@@ -300,7 +302,7 @@ class ServerConnection:
 
     def _decode_command(self, payload: bytes) -> AnyCommand:
         if self._passes_through:
-            self._share.hold(self._reader.buffered + len(payload))
+            self._share.set_reserved_bytes(self._reader.buffered_byte_count + len(payload))
             self._last_command = payload
         return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
 
@@ -315,8 +317,8 @@ class ServerConnection:
 
     def greeting(self) -> bytes:
         """Return the greeting, the first packet of the connection."""
-        self._assert_phase(Phase.GREETING)
-        self.phase = Phase.LOGIN
+        self._assert_phase(ConnectionPhase.GREETING)
+        self.phase = ConnectionPhase.LOGIN
         self._reader.expected_sequence = 1
         return self._frame_payload(self._greeting.encode())
 
@@ -326,17 +328,17 @@ class ServerConnection:
         `fingerprint` is the certificate's SHA-256, with which MariaDB clients can verify the
         certificate by their password.
         """
-        self._assert_phase(Phase.TLS)
+        self._assert_phase(ConnectionPhase.TLS)
         self._tls = True
         self._fingerprint = fingerprint
-        self.phase = Phase.LOGIN
+        self.phase = ConnectionPhase.LOGIN
 
     def _handle_handshake_response(self, payload: bytes) -> Event:
         response = decode_handshake_response(payload)
         if isinstance(response, SslRequest):
             if self._tls or not self._greeting.capabilities & Capability.SSL:
                 raise BadHandshakeError("TLS was asked for but not offered")
-            self.phase = Phase.TLS
+            self.phase = ConnectionPhase.TLS
             return TlsRequested(unread=self._reader.take_unread_bytes())
         self._response = response
         # Clients also send flags that were not offered; only shared ones count.
@@ -344,14 +346,14 @@ class ServerConnection:
         if self._require_tls and not self._tls:
             self._refuse_login(insecure_transport_error())
             return self._events.pop(0)
-        self.phase = Phase.ACCOUNT
+        self.phase = ConnectionPhase.ACCOUNT
         return LoginRequest(
             user=response.user, database=response.database, attributes=response.attributes
         )
 
     def set_account(self, account: auth.Account, *, passes_through: bool = False) -> None:
         """Continue the login with this account, which has no verifier for an unknown user."""
-        self._assert_phase(Phase.ACCOUNT)
+        self._assert_phase(ConnectionPhase.ACCOUNT)
         assert self._response is not None
         self._account, self._passes_through = account, passes_through
         response = self._response
@@ -381,7 +383,7 @@ class ServerConnection:
     def _request_auth_switch(self) -> None:
         # Reuse the salt of the greeting, because some clients ignore a new salt.
         switch = encode_auth_switch(self._plugin, self._greeting.salt)
-        self._send_auth_packet(switch, then=Phase.AUTH_SWITCH)
+        self._send_auth_packet(switch, then=ConnectionPhase.AUTH_SWITCH)
 
     def _check_scramble(self, scramble: bytes) -> None:
         assert self._account is not None
@@ -414,7 +416,7 @@ class ServerConnection:
         # user and a missing cached digest all get this reply, so that clients cannot probe for user
         # names.
         request = encode_auth_more_data(_PERFORM_FULL_AUTHENTICATION)
-        self._send_auth_packet(request, then=Phase.FULL_AUTH)
+        self._send_auth_packet(request, then=ConnectionPhase.FULL_AUTH)
 
     def _handle_full_auth(self, payload: bytes) -> None:
         if self._tls:
@@ -423,7 +425,7 @@ class ServerConnection:
             # Send the public key only once, so that a client cannot keep requesting it.
             self._key_sent = True
             self._send_auth_packet(
-                encode_auth_more_data(self._rsa_key.public_pem), then=Phase.FULL_AUTH
+                encode_auth_more_data(self._rsa_key.public_pem), then=ConnectionPhase.FULL_AUTH
             )
             return
         else:
@@ -431,14 +433,14 @@ class ServerConnection:
         if password is None:
             self._finish_authentication(accepted=False)
             return
-        self.phase = Phase.CHECK_PASSWORD
-        self._events.append(CheckPassword(password=password))
+        self.phase = ConnectionPhase.CHECK_PASSWORD
+        self._events.append(PasswordCheckRequest(password=password))
 
     def password_checked(self, *, matches: bool) -> None:
         """Continue the login after the caller has handled a CheckPassword event. `matches` says
         whether the client's password matched the stored hash.
         """
-        self._assert_phase(Phase.CHECK_PASSWORD)
+        self._assert_phase(ConnectionPhase.CHECK_PASSWORD)
         assert self._account is not None
         self._finish_authentication(accepted=matches and self._account.verifier is not None)
 
@@ -447,10 +449,12 @@ class ServerConnection:
         if not accepted:
             self._refuse_login(using_password=True)
             return
-        if not self._passes_through and (refused := programs.refusal(self._response.attributes)):
+        if not self._passes_through and (
+            refused := programs.backup_program_refusal(self._response.attributes)
+        ):
             self._refuse_login(refused, using_password=True)
             return
-        self.phase = Phase.VERDICT
+        self.phase = ConnectionPhase.VERDICT
         self._events.append(
             LoginAccepted(user=self._response.user, database=self._response.database)
         )
@@ -459,7 +463,7 @@ class ServerConnection:
         self, error: MySQLError | None = None, *, using_password: bool = False
     ) -> None:
         assert self._response is not None
-        self.phase = Phase.FAILED
+        self.phase = ConnectionPhase.FAILED
         self._events.append(
             LoginRefused(user=self._response.user, using_password=using_password, error=error)
         )
@@ -478,12 +482,12 @@ class ServerConnection:
 
         If `compression` returns a codec, all later packets use the compressed protocol.
         """
-        self._assert_phase(Phase.VERDICT)
+        self._assert_phase(ConnectionPhase.VERDICT)
         data = b""
         if self._fast_path:
             data = self._frame_payload(encode_auth_more_data(_FAST_AUTH_SUCCESS))
         data += self._frame_payload(encode_ok(info=self._certificate_proof()))
-        self.phase = Phase.COMMAND
+        self.phase = ConnectionPhase.COMMAND
         self._reader.payload_bytes_max = COMMAND_PAYLOAD_BYTES_MAX
         self._reader.expected_sequence = 0
         return data
@@ -556,17 +560,23 @@ class ServerConnection:
 
         After a command the connection stays open; in any other phase the caller must close it.
         """
-        assert self.phase is not Phase.CLOSED, "nothing may follow the end of a connection"
-        before_greeting = self.phase is Phase.GREETING
+        assert self.phase is not ConnectionPhase.CLOSED, (
+            "nothing may follow the end of a connection"
+        )
+        before_greeting = self.phase is ConnectionPhase.GREETING
         data = self._frame_payload(encode_err(error, with_sqlstate=not before_greeting))
-        self.phase = Phase.COMMAND if self.phase is Phase.ANSWER else Phase.CLOSED
+        self.phase = (
+            ConnectionPhase.COMMAND
+            if self.phase is ConnectionPhase.ANSWER
+            else ConnectionPhase.CLOSED
+        )
         return data
 
     def _frame_answer(self, payloads: Iterable[bytes]) -> bytes:
-        self._assert_phase(Phase.ANSWER)
+        self._assert_phase(ConnectionPhase.ANSWER)
         payloads = list(payloads)
-        self._share.hold(self._reader.buffered + sum(map(len, payloads)))
-        self.phase = Phase.COMMAND
+        self._share.set_reserved_bytes(self._reader.buffered_byte_count + sum(map(len, payloads)))
+        self.phase = ConnectionPhase.COMMAND
         return b"".join(map(self._frame_payload, payloads))
 
     # The following methods handle the binlog dump, in which the server streams events to a replica.
@@ -577,9 +587,9 @@ class ServerConnection:
         With `read_input`, for semi-sync, the client's packets are returned as DumpInput. Otherwise
         they are ignored, as by a MySQL source.
         """
-        self._assert_phase(Phase.ANSWER)
+        self._assert_phase(ConnectionPhase.ANSWER)
         assert isinstance(command, (BinlogDump, BinlogDumpGtid))
-        self.phase = Phase.DUMP
+        self.phase = ConnectionPhase.DUMP
         self._read_dump_input = read_input
         # Lower the packet limit, because the client now sends only semi-sync acknowledgements,
         # which hold a position and a file name.
@@ -596,21 +606,24 @@ class ServerConnection:
         """Set the sequence id of the next packet, after the caller has sent binlog event packets
         directly to the socket.
         """
-        self._assert_phase(Phase.DUMP)
+        self._assert_phase(ConnectionPhase.DUMP)
         self._sequence = sequence & 0xFF
 
     def end_dump(self) -> bytes:
         """Return the EOF packet that ends a non-blocking dump. Close the connection after it."""
-        self._assert_phase(Phase.DUMP)
+        self._assert_phase(ConnectionPhase.DUMP)
         data = self._frame_payload(encode_eof(self.status))
-        self.phase = Phase.CLOSED
+        self.phase = ConnectionPhase.CLOSED
         return data
 
     def _send_auth_packet(
-        self, payload: bytes, *, then: Literal[Phase.AUTH_SWITCH, Phase.FULL_AUTH]
+        self,
+        payload: bytes,
+        *,
+        then: Literal[ConnectionPhase.AUTH_SWITCH, ConnectionPhase.FULL_AUTH],
     ) -> None:
         """Send a packet of the login and wait for the client's next one."""
-        self._events.append(Send(data=self._frame_payload(payload)))
+        self._events.append(SendToClient(data=self._frame_payload(payload)))
         self._reader.expected_sequence = self._sequence
         self.phase = then
 
@@ -618,18 +631,18 @@ class ServerConnection:
         data, self._sequence = encode_payload(payload, self._sequence)
         return data
 
-    def _assert_phase(self, phase: Phase) -> None:
+    def _assert_phase(self, phase: ConnectionPhase) -> None:
         assert self.phase is phase, f"in phase {self.phase}, not {phase}"
 
 
 _PHASES_WAITING_FOR_CALLER = frozenset(
     {
-        Phase.GREETING,
-        Phase.TLS,
-        Phase.ACCOUNT,
-        Phase.CHECK_PASSWORD,
-        Phase.VERDICT,
-        Phase.ANSWER,
-        Phase.FAILED,
+        ConnectionPhase.GREETING,
+        ConnectionPhase.TLS,
+        ConnectionPhase.ACCOUNT,
+        ConnectionPhase.CHECK_PASSWORD,
+        ConnectionPhase.VERDICT,
+        ConnectionPhase.ANSWER,
+        ConnectionPhase.FAILED,
     }
 )

@@ -13,7 +13,7 @@ _VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Version:
+class ServerVersion:
     """A server's version. `numbers` has three items, or none if the text names no release."""
 
     numbers: tuple[int, ...]
@@ -37,7 +37,7 @@ class Version:
         """Return whether the server is MySQL of an earlier release; False if unknown."""
         return not self.is_mariadb and () < self.numbers < release
 
-    def is_mariadb_or_before(self, *release: int) -> bool:
+    def is_mariadb_or_mysql_before(self, *release: int) -> bool:
         """Return whether the server is MariaDB, or is MySQL older than `release`. Use this to
         detect servers that lack a feature which MySQL added in that release.
         """
@@ -45,12 +45,12 @@ class Version:
 
 
 @functools.lru_cache(maxsize=64)
-def parse_server_version(text: str) -> Version:
+def parse_server_version(text: str) -> ServerVersion:
     """Parse a server's version string, such as `8.4.6-log`. Any text is accepted; a text without a
     release number gives empty `numbers`.
     """
     found = _VERSION_NUMBER_PATTERN.search(text.removeprefix(MARIADB_GREETING_PREFIX))
-    return Version(
+    return ServerVersion(
         numbers=tuple(int(number or 0) for number in found.groups()) if found else (),
         is_mariadb="mariadb" in text.lower(),
     )

@@ -22,7 +22,7 @@ class PayloadFieldReader:
         """The number of bytes that have not been read yet."""
         return len(self._data) - self._offset
 
-    def take(self, count: int, field: str) -> bytes:
+    def read_bytes(self, count: int, field: str) -> bytes:
         """Read exactly `count` bytes."""
         if count > self.remaining:
             raise MalformedPacketError(
@@ -32,13 +32,13 @@ class PayloadFieldReader:
         self._offset += count
         return self._data[start : self._offset]
 
-    def rest(self) -> bytes:
+    def read_remaining_bytes(self) -> bytes:
         """Read all remaining bytes, which may be none."""
-        return self.take(self.remaining, "rest")
+        return self.read_bytes(self.remaining, "rest")
 
     def uint(self, width: int, field: str) -> int:
         """Read a little-endian unsigned integer of `width` bytes."""
-        return int.from_bytes(self.take(width, field), "little")
+        return int.from_bytes(self.read_bytes(width, field), "little")
 
     def lenenc_int(self, field: str) -> int:
         """Read a length-encoded integer."""
@@ -52,11 +52,11 @@ class PayloadFieldReader:
 
     def lenenc_bytes(self, field: str) -> bytes:
         """Read a string that is preceded by its length as a length-encoded integer."""
-        return self.take(self.lenenc_int(field), field)
+        return self.read_bytes(self.lenenc_int(field), field)
 
     def length_prefixed_bytes(self, field: str) -> bytes:
         """Read a string that is preceded by its length in one byte."""
-        return self.take(self.uint(1, field), field)
+        return self.read_bytes(self.uint(1, field), field)
 
     def nul_terminated_bytes(self, field: str) -> bytes:
         """Read a string up to the next NUL, and skip the NUL."""
@@ -72,7 +72,7 @@ class PayloadFieldReader:
         end = self._data.find(b"\0", self._offset)
         if end >= 0:
             return self.nul_terminated_bytes("string")
-        return self.rest()
+        return self.read_remaining_bytes()
 
 
 def lenenc_int(value: int) -> bytes:

@@ -25,7 +25,7 @@ connections" error. Further clients are disconnected without a message.
 REFUSAL_SECONDS_MAX = 2.0
 ACCEPT_RETRY_SECONDS = 0.1
 """Pause after a failed accept, so that the loop does not spin while no file can be opened."""
-REFUSAL_PROBLEM_SECONDS = 300.0
+REFUSAL_WARNING_SECONDS = 300.0
 """How long the status shows a problem after a client was refused."""
 LOG_INTERVAL_SECONDS = 60.0
 """Minimum time between two log lines about the same problem."""
@@ -34,27 +34,29 @@ OUT_OF_FILES_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class ConnectionLimits:
     """The maximum connections of a port: in total, from one address, and not yet logged in."""
 
     total: int
-    each_address: int
+    per_client_address: int
     unauthenticated: int
 
     @classmethod
-    def of(cls, total: int) -> Self:
+    def from_total(cls, total: int) -> Self:
         """Derive a port's connection limits from its `total`.
 
         A single address may use three quarters of the connections, because it may be a proxy for
         many clients.
         """
         return cls(
-            total=total, each_address=max(1, total * 3 // 4), unauthenticated=max(1, total // 2)
+            total=total,
+            per_client_address=max(1, total * 3 // 4),
+            unauthenticated=max(1, total // 2),
         )
 
 
 @dataclass(slots=True, eq=False)
-class Slot:
+class ConnectionSlot:
     """One accepted connection that counts towards a port's connection limits.
 
     The code that serves the connection reports when it is idle and when the client has logged in,
@@ -71,18 +73,18 @@ class Slot:
         slot.
         """
         if not self.is_authenticated:
-            self.limiter.note_idle(self)
+            self.limiter.mark_connection_idle(self)
 
     def mark_active(self) -> None:
         """Mark that the server no longer waits for the client."""
-        self.limiter.note_active(self)
+        self.limiter.mark_connection_active(self)
 
     def mark_authenticated(self) -> None:
         """Mark that the client has logged in, so its connection is never closed for being idle."""
-        self.limiter.note_authenticated(self)
+        self.limiter.mark_connection_authenticated(self)
 
 
-ConnectionHandler = Callable[[trio.SocketStream, Slot], Awaitable[None]]
+ConnectionHandler = Callable[[trio.SocketStream, ConnectionSlot], Awaitable[None]]
 RefusalHandler = Callable[[trio.SocketStream], Awaitable[None]]
 
 
@@ -92,7 +94,7 @@ class SharedLimits:
     each port's own limits.
     """
 
-    limits: Limits
+    limits: ConnectionLimits
     limiters: list["ConnectionLimiter"] = field(default_factory=list)
 
 
@@ -102,17 +104,19 @@ class ConnectionLimiter:
     `what` names the port in messages. The limits of `shared` apply in addition to `limits`.
     """
 
-    def __init__(self, what: str, limits: Limits, shared: SharedLimits | None = None) -> None:
+    def __init__(
+        self, what: str, limits: ConnectionLimits, shared: SharedLimits | None = None
+    ) -> None:
         self.what = what
         self.limits = limits
         self._shared = shared
         if shared is not None:
             shared.limiters.append(self)
         self.unauthenticated = 0
-        self._slots: set[Slot] = set()
+        self._slots: set[ConnectionSlot] = set()
         self._counts: dict[str, int] = {}
         # These are the idle connections of each client address, oldest first.
-        self._idle: dict[str, dict[Slot, None]] = {}
+        self._idle: dict[str, dict[ConnectionSlot, None]] = {}
         self._refusing = 0
         self._refused_at = float("-inf")
         self._logged: dict[str, float] = {}
@@ -125,37 +129,37 @@ class ConnectionLimiter:
         return self._counts.get(address, 0)
 
     @property
-    def idle(self) -> Mapping[str, Mapping[Slot, None]]:
+    def idle_connections_by_address(self) -> Mapping[str, Mapping[ConnectionSlot, None]]:
         """The connections that wait for their client, by address, oldest first."""
         return self._idle
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem if connections were refused recently."""
-        if trio.current_time() < self._refused_at + REFUSAL_PROBLEM_SECONDS:
+        if trio.current_time() < self._refused_at + REFUSAL_WARNING_SECONDS:
             text = f"{self.what} were refused: {len(self)} connections are open"
             yield Problem(code="replicas-refused", text=text)
 
     # The following methods admit connections and track their state.
 
-    def enter(self, host: str) -> Slot | None:
+    def admit_connection(self, host: str) -> ConnectionSlot | None:
         """Admit a connection, closing an idle one if necessary. Return None if the port is full."""
         address, shared = address_group(host), self._shared
         if not self._make_room(address, self.limits, [self]):
             return None
         if shared is not None and not self._make_room(address, shared.limits, shared.limiters):
             return None
-        slot = Slot(self, address)
+        slot = ConnectionSlot(self, address)
         self._slots.add(slot)
         self._counts[address] = self._counts.get(address, 0) + 1
         self.unauthenticated += 1
         slot.mark_idle()
         return slot
 
-    def leave(self, slot: Slot) -> None:
+    def leave(self, slot: ConnectionSlot) -> None:
         """Release the slot of a connection that has ended. Calling this twice is harmless."""
         if slot not in self._slots:
             return
-        self.note_active(slot)
+        self.mark_connection_active(slot)
         self._slots.remove(slot)
         if not slot.is_authenticated:
             self.unauthenticated -= 1
@@ -163,43 +167,47 @@ class ConnectionLimiter:
         if not self._counts[slot.address]:
             del self._counts[slot.address]
 
-    def note_idle(self, slot: Slot) -> None:
+    def mark_connection_idle(self, slot: ConnectionSlot) -> None:
         """Record that a connection has begun to wait for its client, so that it may be closed when
         the port is full.
         """
-        self.note_active(slot)
+        self.mark_connection_active(slot)
         if slot in self._slots:
             self._idle.setdefault(slot.address, {})[slot] = None
 
-    def note_active(self, slot: Slot) -> None:
+    def mark_connection_active(self, slot: ConnectionSlot) -> None:
         """Remove the connection from the idle connections."""
         idle = self._idle.get(slot.address)
         if idle is not None and idle.pop(slot, self) is None and not idle:
             del self._idle[slot.address]
 
-    def note_authenticated(self, slot: Slot) -> None:
+    def mark_connection_authenticated(self, slot: ConnectionSlot) -> None:
         """Record that the connection's client has logged in."""
-        self.note_active(slot)
+        self.mark_connection_active(slot)
         if slot in self._slots and not slot.is_authenticated:
             self.unauthenticated -= 1
         slot.is_authenticated = True
 
     def _make_room(
-        self, address: str, limits: Limits, limiters: Sequence["ConnectionLimiter"]
+        self, address: str, limits: ConnectionLimits, limiters: Sequence["ConnectionLimiter"]
     ) -> bool:
         """Return whether one more connection fits the limits, closing an idle one if needed."""
-        if sum(limiter.count_from(address) for limiter in limiters) >= limits.each_address:
-            waiting = [limiter.idle.get(address, {}) for limiter in limiters]
+        if sum(limiter.count_from(address) for limiter in limiters) >= limits.per_client_address:
+            waiting = [limiter.idle_connections_by_address.get(address, {}) for limiter in limiters]
         elif (
             sum(map(len, limiters)) >= limits.total
             or sum(limiter.unauthenticated for limiter in limiters) >= limits.unauthenticated
         ):
-            waiting = [idle for limiter in limiters for idle in limiter.idle.values()]
+            waiting = [
+                idle
+                for limiter in limiters
+                for idle in limiter.idle_connections_by_address.values()
+            ]
         else:
             return True
         return self._close_oldest_idle(max(waiting, key=len, default=None))
 
-    def _close_oldest_idle(self, idle: Mapping[Slot, None] | None) -> bool:
+    def _close_oldest_idle(self, idle: Mapping[ConnectionSlot, None] | None) -> bool:
         """Close the connection that has waited longest for its client; False if there is none."""
         if not idle:
             return False
@@ -259,7 +267,7 @@ class ConnectionLimiter:
                 host = str(stream.socket.getpeername()[0])
             except OSError:  # This error means that the client has already disconnected.
                 return
-            slot = self.enter(host)
+            slot = self.admit_connection(host)
             if slot is None:
                 await self._refuse(stream, host, refuse)
                 return
@@ -313,7 +321,7 @@ def address_group(host: str) -> str:
         return host
 
 
-async def part(stream: trio.SocketStream, *, seconds: float = 1.0) -> None:
+async def close_write_side_and_drain(stream: trio.SocketStream, *, seconds: float = 1.0) -> None:
     """Send the end of the stream, and read until the client has closed.
 
     Closing at once would discard what the client has not received yet, if it is still sending.

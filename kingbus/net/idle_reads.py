@@ -20,21 +20,21 @@ from typing import Final
 import trio
 
 CONSECUTIVE_READS_MAX: Final = 32
-"""The most socket reads that `IdleClock` performs in a row before it returns to trio's event loop.
-Without this limit, busy sockets would starve all of trio's other sockets.
+"""The most socket reads that `IdleReadingClock` performs in a row before it returns to trio's event
+loop. Without this limit, busy sockets would starve all of trio's other sockets.
 """
 _SLEEP_SECONDS_MAX: Final = 3600.0
 
 
 @dataclass(slots=True)
-class _IdleReader:
-    read: Callable[[], bool]
-    context: contextvars.Context
-    scope: trio.CancelScope
+class _IdleReadRegistration:
+    read_callback: Callable[[], bool]
+    task_context: contextvars.Context
+    waiter_cancel_scope: trio.CancelScope
     error: Exception | None = None
 
 
-class IdleClock(trio.abc.Clock, trio.abc.Instrument):
+class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
     """A trio clock that takes over the event loop's idle wait, so that it can read registered
     sockets without waking their tasks.
 
@@ -48,7 +48,7 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
         # Add a random offset to the clock, as trio does. The offset also keeps the nodes on one
         # machine from polling at the same moments.
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
-        self._readers: dict[int, _IdleReader] = {}
+        self._readers: dict[int, _IdleReadRegistration] = {}
         self._poll = select.poll()
         self._foreign = _list_epoll_descriptors()
         self._has_task = False
@@ -85,11 +85,11 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
                     reader = readers[descriptor]
                     reads += 1
                     try:
-                        if not reader.context.run(reader.read):
-                            reader.scope.cancel()
+                        if not reader.task_context.run(reader.read_callback):
+                            reader.waiter_cancel_scope.cancel()
                     except Exception as error:  # noqa: BLE001  # its task raises it
                         reader.error = error
-                        reader.scope.cancel()
+                        reader.waiter_cancel_scope.cancel()
                     if self._has_task:
                         # Return to trio, so that the task that has become ready can run. It may be
                         # the task of a cancelled reader.
@@ -109,30 +109,32 @@ class IdleClock(trio.abc.Clock, trio.abc.Instrument):
             # closed socket whose task has not run yet.
             await trio.lowlevel.wait_readable(descriptor)
             return True
-        reader = _IdleReader(read, trio.lowlevel.current_task().context, trio.CancelScope())
+        reader = _IdleReadRegistration(
+            read, trio.lowlevel.current_task().context, trio.CancelScope()
+        )
         self._poll.register(descriptor, select.POLLIN)
         self._readers[descriptor] = reader
         try:
-            with reader.scope:
+            with reader.waiter_cancel_scope:
                 await trio.lowlevel.wait_readable(descriptor)
         finally:
             del self._readers[descriptor]
             self._poll.unregister(descriptor)
             if reader.error is not None:
                 raise reader.error
-        return not reader.scope.cancel_called
+        return not reader.waiter_cancel_scope.cancel_called
 
 
 async def wait_readable(descriptor: int, read: Callable[[], bool]) -> bool:
     """Wait until a socket is readable, and return True.
 
-    While the event loop is idle, an `IdleClock` calls `read` instead of waking the task, for as
-    long as `read` returns True. Once `read` returns False, this function returns False. An error of
-    `read` is raised here. `read` runs outside of any task. It may wake tasks, but must not bring a
-    deadline forward.
+    While the event loop is idle, an `IdleReadingClock` calls `read` instead of waking the task, for
+    as long as `read` returns True. Once `read` returns False, this function returns False. An error
+    of `read` is raised here. `read` runs outside of any task. It may wake tasks, but must not bring
+    a deadline forward.
     """
     clock = trio.lowlevel.current_clock()
-    if type(clock) is IdleClock and clock.is_usable:
+    if type(clock) is IdleReadingClock and clock.is_usable:
         return await clock.wait_readable(descriptor, read)
     await trio.lowlevel.wait_readable(descriptor)
     return True

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Self
 
 from kingbus.errors import KingbusError
-from kingbus.net.connection_limits import OUT_OF_FILES_ERRNOS, Limits
+from kingbus.net.connection_limits import OUT_OF_FILES_ERRNOS, ConnectionLimits
 
 RESERVED_FILES = 192
 """The open files that are reserved for the node itself: 64 for the database, 32 for readers of the
@@ -36,45 +36,47 @@ METRICS_CONNECTIONS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PortLimits:
+class PortConnectionLimits:
     """The connection limits of each port, derived from the process's limit of open files."""
 
-    replicas: Limits
+    replicas: ConnectionLimits
     """The connection limits for replicas of the default replication channel. The replicas of all
     named channels together get a second allowance of the same size.
     """
-    all_replicas: Limits
+    all_replicas: ConnectionLimits
     """The limits on the total number of replica connections, across all replication channels."""
-    peers: Limits
-    admin: Limits
-    metrics: Limits
+    peers: ConnectionLimits
+    admin: ConnectionLimits
+    metrics: ConnectionLimits
 
     @classmethod
-    def within(cls, open_files: int) -> Self:
+    def from_open_files_limit(cls, open_files: int) -> Self:
         """Compute the limits for a process that may have `open_files` files open."""
         free = max(open_files - RESERVED_FILES, open_files // 4)
         # Divide by two, because each connected replica needs two open files: its socket, and the
         # log segment file from which its events are read.
         replicas = max(4, free * 3 // 4 // 2)
         return cls(
-            replicas=Limits.of(min(REPLICA_CONNECTIONS_MAX, replicas)),
-            all_replicas=Limits.of(replicas),
-            peers=Limits.of(max(4, min(PEER_CONNECTIONS_MAX, free // 10))),
+            replicas=ConnectionLimits.from_total(min(REPLICA_CONNECTIONS_MAX, replicas)),
+            all_replicas=ConnectionLimits.from_total(replicas),
+            peers=ConnectionLimits.from_total(max(4, min(PEER_CONNECTIONS_MAX, free // 10))),
             admin=_http_limits(max(4, min(ADMIN_CONNECTIONS_MAX, free // 10))),
             metrics=_http_limits(max(2, min(METRICS_CONNECTIONS_MAX, free // 20))),
         )
 
     @classmethod
-    def now(cls) -> Self:
+    def for_current_process(cls) -> Self:
         """Compute the limits from this process's current limit of open files."""
-        return cls.within(limit())
+        return cls.from_open_files_limit(limit())
 
 
-def _http_limits(total: int) -> Limits:
+def _http_limits(total: int) -> ConnectionLimits:
     """Return the connection limits for an HTTP port that accepts `total` connections. HTTP has no
     login phase, so all of them may be unauthenticated.
     """
-    return Limits(total=total, each_address=max(1, total * 3 // 4), unauthenticated=total)
+    return ConnectionLimits(
+        total=total, per_client_address=max(1, total * 3 // 4), unauthenticated=total
+    )
 
 
 def raise_open_files_limit() -> int:

@@ -18,5 +18,5 @@ Use `raft_driver.RaftDriver`; `machine` says what it needs from other layers.
     values      `status`, `errors`
 
 Only `discovery` imports `raft_driver`. The other modules are given what they need, or declare it as
-a Protocol (`leader_retry.Driver`).
+a Protocol (`leader_retry.RaftLeaderInterface`).
 """

@@ -24,10 +24,10 @@ import trio
 
 from kingbus import metrics
 from kingbus.node.compaction import LogCompaction
-from kingbus.node.machine import DiskSpace, Log, Runner, Writer
-from kingbus.node.writes import gather
+from kingbus.node.machine import DiskSpace, Log, LogWriterThread, ThreadRunner
+from kingbus.node.writes import combine_queued_writes
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 from kingbus.storage.log import LogWrite
 
 LOG_IDLE_SECONDS = 1.0
@@ -45,7 +45,7 @@ second argument is a callback that replaces the log on disk, and must be called.
 
 
 @dataclass(slots=True)
-class _LateWrite:
+class _SlowLogWrite:
     """A write of a single Raft entry that took too long for the event loop to wait for, and
     continues in the writer thread.
     """
@@ -53,7 +53,7 @@ class _LateWrite:
     entry: Entry
     hard_state: HardState
     responses: Sequence[Message]
-    resume: Callable[[], bool]
+    resume_fast_path: Callable[[], bool]
     is_running: bool = True
 
 
@@ -70,12 +70,12 @@ class AppendTask:
         *,
         log: Log,
         compaction: LogCompaction,
-        runner: Runner,
+        runner: ThreadRunner,
         recorded: HardState,
         install: SnapshotInstaller,
         deliver: Callable[[Sequence[Message]], None],
         room: DiskSpace | None = None,
-        writer: Writer | None = None,
+        writer: LogWriterThread | None = None,
     ) -> None:
         self.is_idle = False
         """Whether the task that writes the Raft log is waiting and has nothing left to write."""
@@ -91,7 +91,7 @@ class AppendTask:
         self._latest = recorded
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
-        self._late: _LateWrite | None = None
+        self._late: _SlowLogWrite | None = None
         # Whether the log-writing task is waiting for new requests. The separate writer thread may
         # still be busy with a slow write.
         self._is_waiting = False
@@ -109,7 +109,7 @@ class AppendTask:
         self._write_seconds = 0.0
 
     @property
-    def writing_seconds(self) -> float:
+    def running_write_seconds(self) -> float:
         """For how many seconds the current write to the Raft log has been running; 0 if no write is
         running.
         """
@@ -175,7 +175,7 @@ class AppendTask:
         assert self.is_idle and writer is not None
         self._latest = hard_state
         if not writer.run(self._log.write_single_entry, entry, hard_state):
-            self._late = _LateWrite(entry, hard_state, responses(), resume)
+            self._late = _SlowLogWrite(entry, hard_state, responses(), resume)
             self._writing_since, self.is_idle = time.perf_counter(), False
             self._write_began = trio.current_time()
             writer.call_when_write_ends(partial(self._complete_late_write, self._late))
@@ -185,7 +185,7 @@ class AppendTask:
         self._steady_seconds += (writer.seconds,)
         return True
 
-    def _complete_late_write(self, late: _LateWrite) -> None:
+    def _complete_late_write(self, late: _SlowLogWrite) -> None:
         """Make the entry of a slow Raft log write visible to readers once the write has ended, and
         send the Raft responses that waited for the write.
 
@@ -201,13 +201,13 @@ class AppendTask:
         self._late, self._writing_since, self.is_idle = None, None, True
         try:
             self._publish_late_write(late)
-            if not late.resume():
+            if not late.resume_fast_path():
                 self._deliver(late.responses)
         except Exception as error:  # noqa: BLE001  # the task raises it
             self._failure = error
             self._wake()
 
-    def _publish_late_write(self, late: _LateWrite) -> None:
+    def _publish_late_write(self, late: _SlowLogWrite) -> None:
         assert self._writer is not None
         self._log.publish_single_entry(late.entry, late.hard_state)
         self._saved = late.hard_state
@@ -236,7 +236,7 @@ class AppendTask:
         self._rechecks_room = True
         self._wake()
 
-    def cut(self) -> None:
+    def request_log_truncation(self) -> None:
         """Wake the task so that it removes purged entries from the start of the Raft log, after the
         current write.
         """
@@ -258,12 +258,12 @@ class AppendTask:
                 if self._queue:
                     await self._write_queued_messages()
                 if self._compaction.is_to_be_cut:
-                    await self._retry_on_full_disk(self._compaction.cut)
+                    await self._retry_on_full_disk(self._compaction.truncate_log)
                 # Perform a requested check of free disk space now. The check normally runs when the
                 # Raft log is idle, which never happens on a busy follower.
                 if self._rechecks_room:
                     self._rechecks_room = False
-                    await self._flush_when_idle()
+                    await self._save_hard_state_and_mark_idle()
         finally:
             self.is_idle = self._is_waiting = False
             if self._late is not None and self._late.is_running:
@@ -285,10 +285,10 @@ class AppendTask:
                 return
             if trio.current_time() >= self._idle_at:
                 self._idle_at = math.inf
-                await self._flush_when_idle()
+                await self._save_hard_state_and_mark_idle()
 
     async def _write_queued_messages(self) -> None:
-        gathered = gather(self._queue, self._saved)
+        gathered = combine_queued_writes(self._queue, self._saved)
         if gathered.hard_state is not None:
             self._latest = gathered.hard_state
         write = LogWrite(
@@ -304,16 +304,16 @@ class AppendTask:
         # Send the responses only now, because they promise that the write is on disk.
         self._deliver(gathered.responses)
 
-    async def _finish_late_write(self, late: _LateWrite) -> None:
+    async def _finish_late_write(self, late: _SlowLogWrite) -> None:
         error = await self._wait_for_writer(late)
-        if isinstance(error, NoRoomError):
+        if isinstance(error, DiskFullError):
             await self._write(LogWrite(entries=[late.entry], hard_state=late.hard_state))
         elif error is not None:
             raise error
-        if self._queue or not late.resume():
+        if self._queue or not late.resume_fast_path():
             self._deliver(late.responses)
 
-    async def _wait_for_writer(self, late: _LateWrite) -> Exception | None:
+    async def _wait_for_writer(self, late: _SlowLogWrite) -> Exception | None:
         assert self._writer is not None
         error = await self._runner(self._writer.finish)
         late.is_running, self._writing_since = False, None
@@ -334,7 +334,7 @@ class AppendTask:
         while True:
             try:
                 return await action()
-            except NoRoomError as error:
+            except DiskFullError as error:
                 if self._room is None:
                     raise
                 await self._room.wait_for_log_space(error)
@@ -342,7 +342,7 @@ class AppendTask:
     def _timed_write(self, write: LogWrite) -> float:
         with self._track_write_time():
             self._log.write(write)
-            return self.writing_seconds
+            return self.running_write_seconds
 
     def _mark_log_idle(self) -> None:
         with self._track_write_time():
@@ -356,7 +356,7 @@ class AppendTask:
         finally:
             self._writing_since = None
 
-    async def _flush_when_idle(self) -> None:
+    async def _save_hard_state_and_mark_idle(self) -> None:
         if self._latest != self._saved:
             await self._write(LogWrite(hard_state=self._latest))
         await self._runner(self._mark_log_idle)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 import trio
 
 from kingbus.node.compaction import LogCompaction
-from kingbus.node.copy_gate import CopyGate
+from kingbus.node.copy_gate import BulkCopyMessageFilter
 from kingbus.node.machine import DiskSpace, StateMachine
 from kingbus.raft.types import Entry, Message
 
@@ -40,7 +40,7 @@ class ApplyTask:
         deliver: Callable[[Sequence[Message]], None],
         weigh: Callable[[Entry], int],
         room: DiskSpace | None = None,
-        gate: CopyGate | None = None,
+        gate: BulkCopyMessageFilter | None = None,
     ) -> None:
         self._machine = machine
         self._compaction = compaction
@@ -65,13 +65,13 @@ class ApplyTask:
         """Apply queued entries until cancelled. Raises the errors of the state machine."""
         while True:
             await self._work.wait()
-            await self._finish_postponed_work()
+            await self._finish_postponed_apply_work()
             while self._queue:
                 message = self._queue.popleft()
                 for entries in _split_into_groups(message.entries, self._weigh):
                     if entries[0] is not message.entries[0]:
                         await trio.lowlevel.checkpoint()
-                        await self._finish_postponed_work()
+                        await self._finish_postponed_apply_work()
                     await self._wait_until_state_writable()
                     if entries[-1].index > self._applied():
                         self._apply(entries)
@@ -80,7 +80,7 @@ class ApplyTask:
                     # sees a newer applied index than the core.
                 self._deliver(message.responses)
                 await trio.lowlevel.checkpoint()
-                await self._finish_postponed_work()
+                await self._finish_postponed_apply_work()
             self._work, self.is_idle = trio.Event(), True
 
     async def _wait_until_state_writable(self) -> None:
@@ -93,10 +93,10 @@ class ApplyTask:
             await self._room.for_state()
         await self._compaction.wait_installed()
 
-    async def _finish_postponed_work(self) -> None:
+    async def _finish_postponed_apply_work(self) -> None:
         while self._machine.has_postponed:
             await self._wait_until_state_writable()
-            self._machine.do_postponed()
+            self._machine.run_one_postponed_task()
             await trio.lowlevel.checkpoint()
 
 

@@ -7,9 +7,9 @@
 With state new a node joins as well if the others have a later member of its name, as after
 `kingbus member replace`.
 
-`decide` is pure. `prepare` carries it out: it asks the peers, writes the identity, and returns what
-the node is built with. Refusing to start is always safe, because a member has promised nothing
-before its log has a record.
+`decide_start_mode` is pure. `prepare_node_start` carries it out: it asks the peers, writes the
+identity, and returns what the node is built with. Refusing to start is always safe, because a
+member has promised nothing before its log has a record.
 """
 
 import json
@@ -30,10 +30,10 @@ from kingbus.node.errors import (
     RestartError,
     StaleDirectoryError,
 )
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb import record_pb2
 from kingbus.raft.types import HardState
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.layout import JOINED_MEMBERS_FILE, LOST_LOG_MARKER_FILE, REMOVED_MARKER_FILE
 from kingbus.texts import format_shell_arguments
 from kingbus.transport.errors import TransportError
@@ -53,27 +53,27 @@ ClusterQuery = Callable[[str], Awaitable[ClusterAnswer]]
 class BootstrapConfig:
     """The configuration from which a member decides how to start.
 
-    `initial_cluster` holds names and peer URLs. With `lists_all`, an operator has listed all
-    members, so a difference from the cluster is a mistake. Otherwise the list has just come from
-    the cluster, and may have changed since. `key_id` identifies the configured cluster key, and is
-    empty if there is none.
+    `initial_cluster` holds names and peer URLs. With `lists_all_members`, an operator has listed
+    all members, so a difference from the cluster is a mistake. Otherwise the list has just come
+    from the cluster, and may have changed since. `key_id` identifies the configured cluster key,
+    and is empty if there is none.
     """
 
     name: str
     peer_url: str
     initial_cluster: Sequence[tuple[str, Sequence[str]]]
     is_new: bool = True
-    lists_all: bool = True
+    lists_all_members: bool = True
     key_id: str = ""
 
     @property
-    def others(self) -> list[str]:
+    def other_peer_urls(self) -> list[str]:
         """The peer URLs of all members in the setting initial-cluster, except this node."""
         return [url for name, urls in self.initial_cluster if name != self.name for url in urls]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Start:
+class NewClusterDecision:
     """The decision to start a new cluster. Every initial member makes it independently."""
 
     cluster: Cluster
@@ -81,17 +81,19 @@ class Start:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Join:
-    """The decision to join a cluster that has added this member. `via` are the URLs to ask."""
+class JoinDecision:
+    """The decision to join a cluster that has added this member. `peer_urls` are the URLs to
+    ask.
+    """
 
-    via: tuple[str, ...]
+    peer_urls: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Restart:
+class RestartDecision:
     """The decision to continue as the member that the data directory belongs to."""
 
-    identity: Identity
+    identity: NodeIdentity
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,28 +106,28 @@ class BootstrapResult:
     """
 
     path: str
-    identity: Identity
+    identity: NodeIdentity
     cluster: Cluster
     bootstrap: tuple[Member, ...] = ()
-    foreseen: Cluster | None = None
+    expected_membership: Cluster | None = None
     notes: tuple[str, ...] = ()
     key_id: str = ""
     requires_tls: bool = False
 
 
-async def _admit_without_key(_prepared: BootstrapResult) -> None:
+async def _skip_cluster_key_fetch(_prepared: BootstrapResult) -> None:
     pass
 
 
-def decide(
+def decide_start_mode(
     config: BootstrapConfig,
     *,
-    identity: Identity | None,
+    identity: NodeIdentity | None,
     has_log: bool,
     is_removed: bool = False,
     joined: Cluster | None = None,
     asked_to_join: bool = False,
-) -> Start | Join | Restart:
+) -> NewClusterDecision | JoinDecision | RestartDecision:
     """Decide whether the member starts a new cluster, joins a cluster, or restarts.
 
     `identity` and `has_log` describe the directory, and `is_removed` says that its member was
@@ -139,17 +141,17 @@ def decide(
             raise RestartError(
                 "the data directory has a log but no identity.json, so its member is unknown"
             )
-        return Restart(identity=identity)
+        return RestartDecision(identity=identity)
     if identity is not None and joined is not None:
         others = [member for member in joined if member.id != identity.member_id]
-        return Join(via=tuple(url for member in others for url in member.peer_urls))
+        return JoinDecision(peer_urls=tuple(url for member in others for url in member.peer_urls))
     if not config.is_new:
-        if not config.others:
+        if not config.other_peer_urls:
             raise BootstrapError(
                 "initial-cluster names no other member to join",
                 hint="List all members of the cluster in initial-cluster, including this node.",
             )
-        return Join(via=tuple(config.others))
+        return JoinDecision(peer_urls=tuple(config.other_peer_urls))
     if asked_to_join:
         raise BootstrapError(
             f"a join was interrupted in this data directory, so a cluster may have added"
@@ -166,7 +168,7 @@ def decide(
     return decision
 
 
-def check_directory_owner(name: str, identity: Identity | None, *, is_removed: bool) -> None:
+def check_directory_owner(name: str, identity: NodeIdentity | None, *, is_removed: bool) -> None:
     """Raise MemberRemovedError or RestartError unless the member can use this directory."""
     if is_removed:
         raise MemberRemovedError(f"{name} was removed from the cluster")
@@ -177,7 +179,7 @@ def check_directory_owner(name: str, identity: Identity | None, *, is_removed: b
         )
 
 
-def _decide_start(config: BootstrapConfig) -> Start:
+def _decide_start(config: BootstrapConfig) -> NewClusterDecision:
     cluster = Cluster.initial(config.initial_cluster)
     names = [name for name, _ in config.initial_cluster]
     urls = [url for member in cluster for url in member.peer_urls]
@@ -196,29 +198,29 @@ def _decide_start(config: BootstrapConfig) -> Start:
             f"initial-cluster gives {config.name} the URL {', '.join(member.peer_urls)},"
             f" peer-url says {own}"
         )
-    return Start(cluster=cluster, member=member)
+    return NewClusterDecision(cluster=cluster, member=member)
 
 
-async def prepare(
+async def prepare_node_start(
     config: BootstrapConfig,
     directory: DataDirectory,
     *,
     members: record_pb2.Members | None,
-    runner: Runner,
+    runner: ThreadRunner,
     ask: ClusterQuery = ask_cluster,
-    admit: Callable[[BootstrapResult], Awaitable[None]] = _admit_without_key,
+    admit: Callable[[BootstrapResult], Awaitable[None]] = _skip_cluster_key_fetch,
 ) -> BootstrapResult:
     """Decide how to start, check that with the peers, and write the member's identity.
 
     Call this before the log is opened. `members` is the membership in the database. `admit` fetches
     the cluster key that a joining node needs before the other members accept it. The identity is
-    written only after all checks. Raises the same errors as `decide`.
+    written only after all checks. Raises the same errors as `decide_start_mode`.
     """
     if (directory.path / LOST_LOG_MARKER_FILE).exists():
-        raise forgotten(config.name, "the log", took_part_again=True)
+        raise emptied_directory_error(config.name, "the log", took_part_again=True)
     torn, identity = directory.has_torn_log, directory.identity
     joined = read_joined_membership(directory)
-    decision = decide(
+    decision = decide_start_mode(
         config,
         identity=identity,
         # If a crash interrupted the very first write to the Raft log, a node that joined an
@@ -229,34 +231,45 @@ async def prepare(
         joined=joined,
         asked_to_join=(directory.path / JOINED_MEMBERS_FILE).exists(),
     )
-    if members is not None and not isinstance(decision, Restart):
+    if members is not None and not isinstance(decision, RestartDecision):
         raise RestartError(
             "the data directory has a member's database, but its log is empty",
             hint=f"Restore the log, or replace the member: {_member_replace_command(config.name)}",
         )
-    answers = await ask_all_members(config.others, ask) if isinstance(decision, Start) else {}
-    if isinstance(decision, Start) and _was_replaced_in_cluster(decision.member, answers):
-        decision, config = Join(via=tuple(answers)), replace(config, lists_all=False)
+    answers = (
+        await ask_all_members(config.other_peer_urls, ask)
+        if isinstance(decision, NewClusterDecision)
+        else {}
+    )
+    if isinstance(decision, NewClusterDecision) and _was_replaced_in_cluster(
+        decision.member, answers
+    ):
+        decision, config = (
+            JoinDecision(peer_urls=tuple(answers)),
+            replace(config, lists_all_members=False),
+        )
     match decision:
-        case Start():
+        case NewClusterDecision():
             prepared = await _prepare_new_cluster(config, decision, ask, answers, torn=torn)
-        case Join():
+        case JoinDecision():
             # This node has joined before, so do not require the setting initial-cluster to list all
             # members. Members that joined with a token may be missing from that setting.
             if joined is not None:
-                config = replace(config, lists_all=False)
+                config = replace(config, lists_all_members=False)
             prepared = await _prepare_join(config, decision, ask, identity)
-            assert prepared.foreseen is not None
+            assert prepared.expected_membership is not None
             await admit(prepared)
-            await runner(_store_joined_membership, directory, prepared.foreseen)
-        case Restart():
+            await runner(_store_joined_membership, directory, prepared.expected_membership)
+        case RestartDecision():
             return await _prepare_restart(config, decision, members, joined, ask)
     await runner(directory.set_identity, prepared.identity)
     return prepared
 
 
-def _build_identity(name: str, member: Member, cluster: Cluster, *, origin_id: int = 0) -> Identity:
-    return Identity(
+def _build_identity(
+    name: str, member: Member, cluster: Cluster, *, origin_id: int = 0
+) -> NodeIdentity:
+    return NodeIdentity(
         name=name,
         member_id=member.id,
         cluster_id=cluster.cluster_id,
@@ -280,7 +293,7 @@ def _was_replaced_in_cluster(member: Member, answers: Mapping[str, ClusterAnswer
 
 async def _prepare_new_cluster(
     config: BootstrapConfig,
-    decision: Start,
+    decision: NewClusterDecision,
     ask: ClusterQuery,
     answers: Mapping[str, ClusterAnswer],
     *,
@@ -311,20 +324,23 @@ async def _prepare_new_cluster(
             )
         _check_not_removed(config.name, member.id, url, answer)
         if member.id in answer.bootstrapped and not torn:
-            raise forgotten(config.name, url)
+            raise emptied_directory_error(config.name, url)
     return BootstrapResult(
         path="start",
         identity=_build_identity(config.name, member, cluster),
-        cluster=cluster.emptied(),
+        cluster=cluster.without_members(),
         bootstrap=cluster.members,
         # The membership that the new cluster will have once its first Raft entries, one for each
         # founding member, have been applied.
-        foreseen=replace(cluster, index=len(cluster)),
+        expected_membership=replace(cluster, index=len(cluster)),
     )
 
 
 async def _prepare_join(
-    config: BootstrapConfig, decision: Join, ask: ClusterQuery, identity: Identity | None
+    config: BootstrapConfig,
+    decision: JoinDecision,
+    ask: ClusterQuery,
+    identity: NodeIdentity | None,
 ) -> BootstrapResult:
     """Ask the cluster's members until one of them lists this node as a member, and return the
     information that the node needs to join.
@@ -335,7 +351,7 @@ async def _prepare_join(
     problem = "no member of initial-cluster answers"
     with trio.move_on_after(JOIN_SECONDS_MAX):
         while True:
-            answers = await ask_all_members(decision.via, ask)
+            answers = await ask_all_members(decision.peer_urls, ask)
             for url, answer in answers.items():
                 _check_cluster_key_matches(config, url, answer)
                 if identity is not None:
@@ -353,7 +369,7 @@ async def _prepare_join(
                 cluster = newest.cluster
                 member = cluster.named(config.name)
                 if member is not None and normalize_url(config.peer_url) in member.peer_urls:
-                    _check_never_took_part(member, answers)
+                    _check_no_earlier_participation(member, answers)
                 problem = describe_join_mismatch(config, cluster)
                 if not problem:
                     assert member is not None
@@ -362,8 +378,8 @@ async def _prepare_join(
                         identity=_build_identity(
                             config.name, member, cluster, origin_id=newest.origin_id
                         ),
-                        cluster=cluster.emptied(),
-                        foreseen=cluster,
+                        cluster=cluster.without_members(),
+                        expected_membership=cluster,
                         key_id=newest.key_id,
                         requires_tls=newest.requires_tls,
                     )
@@ -395,7 +411,7 @@ def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswe
         raise MemberRemovedError(f"{url} says that {name} was removed from the cluster")
 
 
-def _check_never_took_part(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
+def _check_no_earlier_participation(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
     """Raise BootstrapError if this node's Raft log is empty, but a peer says that the member has
     run before.
 
@@ -404,7 +420,7 @@ def _check_never_took_part(member: Member, answers: Mapping[str, ClusterAnswer])
     """
     for url, answer in answers.items():
         if member.id in answer.bootstrapped:
-            raise forgotten(member.name, url)
+            raise emptied_directory_error(member.name, url)
 
 
 def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
@@ -426,7 +442,7 @@ def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
         )
     # Compare the setting initial-cluster with the real membership, unless this node replaces a
     # removed member. A replacement reuses the old member's configuration, which may be outdated.
-    if config.lists_all and config.name not in cluster.removed_names:
+    if config.lists_all_members and config.name not in cluster.removed_names:
         problems += _initial_cluster_differences(config, cluster)
     return "; ".join(problems)
 
@@ -455,7 +471,7 @@ def _initial_cluster_differences(config: BootstrapConfig, cluster: Cluster) -> l
 
 async def _prepare_restart(
     config: BootstrapConfig,
-    decision: Restart,
+    decision: RestartDecision,
     members: record_pb2.Members | None,
     joined: Cluster | None,
     ask: ClusterQuery,
@@ -486,7 +502,7 @@ async def _prepare_restart(
         path="restart",
         identity=identity,
         cluster=cluster,
-        foreseen=joined if joined is not None and joined.index > cluster.index else None,
+        expected_membership=joined if joined is not None and joined.index > cluster.index else None,
         notes=tuple(notes),
     )
 
@@ -518,7 +534,7 @@ def read_joined_membership(directory: DataDirectory) -> Cluster | None:
 
 
 async def _check_peer_url_was_updated(
-    identity: Identity, url: str, own: Member, cluster: Cluster, ask: ClusterQuery
+    identity: NodeIdentity, url: str, own: Member, cluster: Cluster, ask: ClusterQuery
 ) -> None:
     """Raise RestartError unless a peer confirms that this member's peer URL was changed to
     `url`.
@@ -587,7 +603,9 @@ def is_marked_removed(directory: DataDirectory) -> bool:
     return (directory.path / REMOVED_MARKER_FILE).exists()
 
 
-def forgotten(name: str, teller: str, *, took_part_again: bool = False) -> BootstrapError:
+def emptied_directory_error(
+    name: str, teller: str, *, took_part_again: bool = False
+) -> BootstrapError:
     """Build the error for a member that has run before, but whose data directory has been emptied.
     `teller` names the peer that reported this.
 

@@ -40,7 +40,7 @@ _CONF_CHANGE_TYPES = {
 def to_conf_change(change: MemberChange) -> ConfChangeV2:
     """Convert a membership change to a Raft configuration change."""
     member = change.member
-    context = member.to_context().SerializeToString()
+    context = member.to_protobuf().SerializeToString()
     if change.kind is ChangeKind.REPLACE:
         return ConfChangeV2(
             changes=(
@@ -100,7 +100,7 @@ def _parse_replacement(operations: Sequence[ConfChangeSingle], context: bytes) -
     return MemberChange(kind=ChangeKind.REPLACE, member=member, replaced=removed.node_id)
 
 
-def taken(
+def apply_conf_change_entry(
     entry: Entry, cluster: Cluster
 ) -> tuple[ConfChange | ConfChangeV2, Cluster, MembershipError | None]:
     """Apply a configuration entry, and return the Raft change, the new membership and any error.
@@ -138,4 +138,4 @@ def _parse_member_context(context: bytes, member_id: int) -> Member:
         ) from None
     if described.member_id != member_id:
         raise MembershipError(f"a change of {member_id:x} describes {described.member_id:x}")
-    return Member.from_context(described)
+    return Member.from_protobuf(described)

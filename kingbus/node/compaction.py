@@ -15,7 +15,7 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import to_raft_conf_state
-from kingbus.node.machine import Log, Runner, Snapshots
+from kingbus.node.machine import Log, SnapshotStateMachine, ThreadRunner
 from kingbus.node.status import CatchUpProgress
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import Message, Snapshot
@@ -34,11 +34,14 @@ into one network frame, and is enough for a GTID set of a million intervals.
 class LogCompaction:
     """Truncates the start of the log, and makes and installs snapshots.
 
-    The node's loop calls `make`, `can_install` and `schedule_truncation`. Only the append task
-    calls `cut` and `install`, so that the log is never cut or replaced during a write.
+    The node's loop calls `make_snapshot`, `can_install` and `schedule_truncation`. Only the append
+    task calls `truncate_log` and `install`, so that the log is never cut or replaced during a
+    write.
     """
 
-    def __init__(self, *, log: Log, snapshots: Snapshots | None, runner: Runner) -> None:
+    def __init__(
+        self, *, log: Log, snapshots: SnapshotStateMachine | None, runner: ThreadRunner
+    ) -> None:
         self._log = log
         self._snapshots = snapshots
         self._runner = runner
@@ -54,13 +57,13 @@ class LogCompaction:
 
     # --- making snapshots ---
 
-    def make(self, cluster: Cluster) -> Snapshot:
+    def make_snapshot(self, cluster: Cluster) -> Snapshot:
         """Make a snapshot of the state at the log's start, with the current membership.
 
         Raises SnapshotTemporarilyUnavailableError while that state is not available.
         """
         assert self._snapshots is not None
-        index, state = self._snapshots.make()
+        index, state = self._snapshots.make_snapshot()
         data = pack_snapshot(cluster.to_record(), state)
         if len(data) > SNAPSHOT_BYTES_MAX:
             _log.error("a snapshot is too large to be sent", bytes=len(data))
@@ -109,7 +112,7 @@ class LogCompaction:
         is_due = snapshots is not None and self._log.first_index() < snapshots.first_index
         return is_due or self.is_to_be_cut
 
-    async def cut(self) -> None:
+    async def truncate_log(self) -> None:
         """Remove the purged entries from the start of the Raft log."""
         assert self._snapshots is not None
         first = self._cut_to
@@ -134,7 +137,7 @@ class LogCompaction:
                 # Raft algorithm, which reports the error.
                 return True
             try:
-                self._snapshots.check(message.snapshot)
+                self._snapshots.check_snapshot(message.snapshot)
                 return True
             except KingbusError as error:
                 reason = str(error)
@@ -181,12 +184,12 @@ class LogCompaction:
 
     # --- catching up after a snapshot ---
 
-    def note_leader_commit(self, index: int) -> None:
+    def record_leader_commit(self, index: int) -> None:
         """Record that a leader has committed everything up to `index`."""
         if index > self._heard_commit:  # noqa: PLR1730  # `max` is a call, for every entry
             self._heard_commit = index
 
-    def note_applied(self, index: int) -> None:
+    def record_applied_index(self, index: int) -> None:
         """Record that `index` was applied, which may complete the catch-up after a snapshot."""
         if self._began_at and index >= self._heard_commit > self._began_at:
             _log.info("caught up from a snapshot", index=self._began_at, applied=index)

@@ -11,7 +11,7 @@ from kingbus.broadcast import Broadcast
 from kingbus.raft.types import Message, MessageType
 
 
-class CopyGate:
+class BulkCopyMessageFilter:
     """Filters the Raft messages of a member that is so far behind that it copies a peer's files
     instead of receiving entries one by one. The filter is off until `entries_min` is set.
 
@@ -49,7 +49,7 @@ class CopyGate:
             return False
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
 
-    def outgoing(self, messages: list[Message]) -> list[Message]:
+    def filter_outgoing_messages(self, messages: list[Message]) -> list[Message]:
         """Filter the outgoing Raft messages. A member that is copying a peer's files still votes,
         but does not stand for election.
         """
@@ -64,7 +64,7 @@ class CopyGate:
         return messages
 
     @contextmanager
-    def copying(self) -> Iterator[None]:
+    def pause_applying_during_copy(self) -> Iterator[None]:
         """Suspend applying Raft entries during the block, in which a peer's files are copied to
         replace the local database.
         """

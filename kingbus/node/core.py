@@ -43,7 +43,7 @@ class CoreLogger:
         self._logger.error(msg, *args)
 
 
-class CoreStorage:
+class RaftStorageAdapter:
     """Adapts the log on disk to the storage interface of the Raft algorithm, and supplies the
     node's initial Raft state.
     """
@@ -80,7 +80,7 @@ def to_raft_conf_state(cluster: Cluster) -> ConfState:
     return ConfState(
         voters=cluster.voters,
         learners=cluster.learners,
-        voters_outgoing=cluster.outgoing,
+        voters_outgoing=cluster.outgoing_voter_ids,
         auto_leave=cluster.is_joint,
     )
 
@@ -124,7 +124,7 @@ def build_raft_config(
     """
     return RaftConfig(
         id=member_id,
-        storage=CoreStorage(log, hard_state, to_raft_conf_state(cluster)),
+        storage=RaftStorageAdapter(log, hard_state, to_raft_conf_state(cluster)),
         random=random,
         election_tick=settings.election_ticks,
         heartbeat_tick=1,

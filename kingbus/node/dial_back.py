@@ -20,7 +20,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.discovery import ASK_SECONDS_MAX, HEALTH_CALL_METHOD
+from kingbus.node.discovery import HEALTH_CALL_METHOD, PEER_QUERY_SECONDS_MAX
 from kingbus.node.errors import DialBackError
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Dial, dial
@@ -66,7 +66,7 @@ async def dial_back(
     *,
     name: str,
     token: str,
-    timeout_seconds: float = ASK_SECONDS_MAX,
+    timeout_seconds: float = PEER_QUERY_SECONDS_MAX,
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> None:
@@ -127,13 +127,13 @@ async def check_replacement_address(
         return
     for url in member.peer_urls if secret else ():
         with suppress(DialBackError):
-            # Allow the connection back to the calling node only half of `ASK_SECONDS_MAX`, because
-            # that node gives up on its own request after the full time.
+            # Allow the connection back to the calling node only half of `PEER_QUERY_SECONDS_MAX`,
+            # because that node gives up on its own request after the full time.
             await dial_back(
                 url,
                 name=member.name,
                 token=dial_back_token(secret),
-                timeout_seconds=ASK_SECONDS_MAX / 2,
+                timeout_seconds=PEER_QUERY_SECONDS_MAX / 2,
                 dial=dial,
             )
             return

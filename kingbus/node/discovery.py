@@ -16,7 +16,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb import peer_pb2
-from kingbus.texts import unreadable
+from kingbus.texts import describe_json_error
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Dial, dial
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
@@ -26,7 +26,7 @@ CLUSTER_CALL_METHOD = "cluster"
 HEALTH_CALL_METHOD = "health"
 # The timeout for asking another node about its cluster or health. It is generous, because a running
 # member answers in milliseconds.
-ASK_SECONDS_MAX = 3.0
+PEER_QUERY_SECONDS_MAX = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,7 +117,9 @@ class ClusterAnswer:
                 },
             )
         except (KeyError, TypeError, ValueError, AttributeError, RecursionError) as error:
-            raise ValueError(f"not a description of a cluster: {unreadable(error)}") from None
+            raise ValueError(
+                f"not a description of a cluster: {describe_json_error(error)}"
+            ) from None
 
 
 def register_discovery_calls(
@@ -141,7 +143,7 @@ def register_discovery_calls(
             member.id
             for member in known
             if member.id == node.member_id
-            or node.peers.took_part(member.id)
+            or node.peers.is_known_to_have_log(member.id)
             or took_part(member.id)
         }
         status = node.status()
@@ -202,7 +204,7 @@ async def ask_cluster(
     *,
     name: str = "",
     hello: peer_pb2.Hello | None = None,
-    timeout_seconds: float = ASK_SECONDS_MAX,
+    timeout_seconds: float = PEER_QUERY_SECONDS_MAX,
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> ClusterAnswer:

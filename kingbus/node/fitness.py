@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 SLOW_WRITE_SECONDS: Final = 0.1
 """A disk whose writes take less than this never counts as slow. All delays are in seconds."""
-SLOWER_DISK_FACTOR: Final = 3
+SLOW_DISK_DELAY_RATIO: Final = 3
 HUNG_WRITE_SECONDS: Final = 1.5
-LATE_WRITE_SECONDS: Final = 0.5
+SUCCESSOR_WRITE_SECONDS_MAX: Final = 0.5
 """A voter whose writes take this long may not store its vote before the election is over."""
 FORCED_HANDOVER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose
@@ -23,7 +23,7 @@ own disk is slow.
 """
 
 
-class Access(IntEnum):
+class SourceAccessLevel(IntEnum):
     """How far a member gets when it connects to a source. A higher value is better."""
 
     NONE = 0
@@ -35,18 +35,18 @@ class Access(IntEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Fitness:
+class VoterHealth:
     """The observed health of one Raft voter (disk, log and access to the MySQL sources), which
     determines how suitable the voter is as leader.
     """
 
-    is_full: bool | None = None
+    is_disk_full: bool | None = None
     """Whether the voter's disk is full, or None if the voter has not reported that."""
     is_damaged: bool = False
     """Whether the voter's log has damage that the voter could not repair."""
-    access: Mapping[str, Access] = field(default_factory=dict)
+    source_access_by_channel: Mapping[str, SourceAccessLevel] = field(default_factory=dict)
     """The voter's access to the source of each channel whose receiver is started."""
-    semi_sync: frozenset[str] = frozenset()
+    semi_sync_channels: frozenset[str] = frozenset()
     """The names of the channels whose source waits for the relay's semi-sync acknowledgements."""
     delay: float = 0.0
     """How many seconds the voter takes to store an entry."""
@@ -54,44 +54,44 @@ class Fitness:
     """For how many seconds the voter has lacked an entry that the leader has appended."""
 
 
-class Faults(NamedTuple):
+class VoterFaults(NamedTuple):
     """The faults that keep a voter from leading well, the gravest first. A lower tuple is
     better.
     """
 
-    stores_nothing: bool
-    lacks_semi_sync_sources: int
-    lacks_sources: int
+    cannot_write_log: bool
+    semi_sync_access_deficit: int
+    source_access_deficit: int
     is_damaged: bool
     is_slow: bool
 
 
-def find_fitter_voters(leader: Fitness, others: Mapping[int, Fitness]) -> dict[int, str]:
+def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -> dict[int, str]:
     """Return the voters that should take over, each mapped to the leader's fault as the reason."""
     found = {}
     for member_id, other in others.items():
-        if other.is_full or other.waiting >= LATE_WRITE_SECONDS:
+        if other.is_disk_full or other.waiting >= SUCCESSOR_WRITE_SECONDS_MAX:
             continue
         is_slow = _has_much_slower_disk(leader, other) and (
-            other.delay < LATE_WRITE_SECONDS or leader.delay >= FORCED_HANDOVER_SECONDS
+            other.delay < SUCCESSOR_WRITE_SECONDS_MAX or leader.delay >= FORCED_HANDOVER_SECONDS
         )
         hangs = is_slow and leader.delay >= HUNG_WRITE_SECONDS
-        own = Faults(
-            bool(leader.is_full) or hangs,
+        own = VoterFaults(
+            bool(leader.is_disk_full) or hangs,
             *_missing_source_access(leader, leader),
             leader.is_damaged,
             is_slow,
         )
-        theirs = Faults(False, *_missing_source_access(other, leader), other.is_damaged, False)
+        theirs = VoterFaults(False, *_missing_source_access(other, leader), other.is_damaged, False)
         # Keep a leader whose disk only stalls occasionally if the other voter cannot reach a
         # semi-sync source. The stalls merely delay the source's commits, whereas that voter would
         # block them entirely.
-        is_cut_off = theirs.lacks_semi_sync_sources > own.lacks_semi_sync_sources
-        still_writes = not leader.is_full and leader.delay < FORCED_HANDOVER_SECONDS
+        is_cut_off = theirs.semi_sync_access_deficit > own.semi_sync_access_deficit
+        still_writes = not leader.is_disk_full and leader.delay < FORCED_HANDOVER_SECONDS
         if theirs >= own or (is_cut_off and still_writes):
             continue
-        if own.stores_nothing:
-            found[member_id] = "the disk is full" if leader.is_full else "the disk stalls"
+        if own.cannot_write_log:
+            found[member_id] = "the disk is full" if leader.is_disk_full else "the disk stalls"
         elif _missing_source_access(other, leader) < _missing_source_access(leader, leader):
             found[member_id] = "another member reaches a source that this one does not"
         elif own.is_damaged and not theirs.is_damaged:
@@ -102,7 +102,7 @@ def find_fitter_voters(leader: Fitness, others: Mapping[int, Fitness]) -> dict[i
 
 
 def successor_sort_key(
-    voter: Fitness, leader: Fitness, others: Mapping[int, Fitness]
+    voter: VoterHealth, leader: VoterHealth, others: Mapping[int, VoterHealth]
 ) -> tuple[int, ...]:
     """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
     # Ignore write delays up to `SLOW_WRITE_SECONDS`. Delays are sampled once per Raft tick, so even
@@ -110,21 +110,24 @@ def successor_sort_key(
     is_slow = voter.delay > SLOW_WRITE_SECONDS and any(
         _has_much_slower_disk(voter, each) for each in others.values()
     )
-    faults = Faults(
-        bool(voter.is_full) or voter.waiting >= LATE_WRITE_SECONDS,
+    faults = VoterFaults(
+        bool(voter.is_disk_full) or voter.waiting >= SUCCESSOR_WRITE_SECONDS_MAX,
         *_missing_source_access(voter, leader),
         voter.is_damaged,
         is_slow,
     )
-    logins = sum(voter.access.get(name) != Access.SESSION for name in leader.semi_sync)
-    return *faults, logins, voter.is_full is None
+    logins = sum(
+        voter.source_access_by_channel.get(name) != SourceAccessLevel.SESSION
+        for name in leader.semi_sync_channels
+    )
+    return *faults, logins, voter.is_disk_full is None
 
 
-def _has_much_slower_disk(voter: Fitness, other: Fitness) -> bool:
-    return voter.delay >= max(SLOW_WRITE_SECONDS, SLOWER_DISK_FACTOR * other.delay)
+def _has_much_slower_disk(voter: VoterHealth, other: VoterHealth) -> bool:
+    return voter.delay >= max(SLOW_WRITE_SECONDS, SLOW_DISK_DELAY_RATIO * other.delay)
 
 
-def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:
+def _missing_source_access(voter: VoterHealth, leader: VoterHealth) -> tuple[int, int]:
     """Score how poorly a voter can reach the MySQL sources. Return the score for the semi-sync
     sources, and the score for all sources.
 
@@ -132,12 +135,12 @@ def _missing_source_access(voter: Fitness, leader: Fitness) -> tuple[int, int]:
     otherwise 0.
     """
     steps = {}
-    for name, own in leader.access.items():
-        access = voter.access.get(name, Access.NONE)
-        if (own, access) == (Access.GREETING, Access.LOGIN):
+    for name, own in leader.source_access_by_channel.items():
+        access = voter.source_access_by_channel.get(name, SourceAccessLevel.NONE)
+        if (own, access) == (SourceAccessLevel.GREETING, SourceAccessLevel.LOGIN):
             # If the leader could connect to the source but not log in, do not count the other
             # voter's successful login as an advantage. A source near max_connections admits one
             # client and refuses the next by chance.
             access = own
-        steps[name] = max(0, Access.LOGIN - access)
-    return sum(steps.get(name, 0) for name in leader.semi_sync), sum(steps.values())
+        steps[name] = max(0, SourceAccessLevel.LOGIN - access)
+    return sum(steps.get(name, 0) for name in leader.semi_sync_channels), sum(steps.values())

@@ -12,20 +12,20 @@ Each step is durable before the next, and an interrupted attempt is repeated as 
     database   gets the membership of the new cluster; only now can the node start
 
 The member keeps its id, so its listener stays configured; the other ids are never used again.
-Segments keep the cluster id under which they were written, and `Identity.former_ids` says that they
-belong here. The relay's server id and uuid, known to replicas and the source, are derived from
-`Identity.origin_id`, which stays the same and is passed to nodes that join. This module must not
-depend on who requested this, or on what the entries mean.
+Segments keep the cluster id under which they were written, and `NodeIdentity.former_ids` says that
+they belong here. The relay's server id and uuid, known to replicas and the source, are derived from
+`NodeIdentity.origin_id`, which stays the same and is passed to nodes that join. This module must
+not depend on who requested this, or on what the entries mean.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.node.changes import taken, to_conf_change
+from kingbus.node.changes import apply_conf_change_entry, to_conf_change
 from kingbus.node.errors import RestartError
 from kingbus.raft.types import ConfChangeV2, Entry, EntryType, HardState
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore
 
@@ -33,21 +33,21 @@ LOG_READ_BYTES = 4 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Survivor:
+class SurvivingMember:
     """The stored state of the stopped member that becomes the new cluster.
 
-    `cluster` is the membership at the end of its log. `unfinished` is true if an earlier attempt to
-    force a new cluster was interrupted.
+    `cluster` is the membership at the end of its log. `has_interrupted_attempt` is true if an
+    earlier attempt to force a new cluster was interrupted.
     """
 
-    identity: Identity
+    identity: NodeIdentity
     cluster: Cluster
     hard_state: HardState
     first_index: int
     last_index: int
     last_term: int
     applied: int
-    unfinished: bool
+    has_interrupted_attempt: bool
 
     @property
     def is_alone(self) -> bool:
@@ -58,7 +58,7 @@ class Survivor:
         return {member.id for member in self.cluster} == {own} and self.cluster.voters == (own,)
 
 
-def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor:
+def examine(identity: NodeIdentity, database: StateStore, log: LogStore) -> SurvivingMember:
     """Read the member's data without changing it; `log` may be open for reading. Blocks.
 
     Raises RestartError if log and database do not match.
@@ -84,9 +84,9 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
         begin = max(begin, applied + 1)
     for entry in _read_entries_from(log, begin):
         if entry.type is not EntryType.NORMAL:
-            _, cluster, _ = taken(entry, cluster)
+            _, cluster, _ = apply_conf_change_entry(entry, cluster)
     hard_state, _ = log.initial_state()
-    return Survivor(
+    return SurvivingMember(
         identity=identity,
         cluster=cluster,
         hard_state=hard_state,
@@ -94,7 +94,7 @@ def examine(identity: Identity, database: StateStore, log: LogStore) -> Survivor
         last_index=log.last_index(),
         last_term=log.term(log.last_index()),
         applied=applied,
-        unfinished=unfinished,
+        has_interrupted_attempt=unfinished,
     )
 
 
@@ -106,7 +106,7 @@ def _read_entries_from(log: LogStore, begin: int) -> Iterator[Entry]:
         begin = found[-1].index + 1
 
 
-def plan(survivor: Survivor) -> list[Entry]:
+def plan_single_voter_entries(survivor: SurvivingMember) -> list[Entry]:
     """Return the log entries that make this member the only voter, or none if it already is.
 
     Raises RestartError if the survivor is no longer a member.
@@ -119,7 +119,7 @@ def plan(survivor: Survivor) -> list[Entry]:
         nonlocal cluster, index
         index += 1
         entry = Entry(term, index, EntryType.CONF_CHANGE_V2, change.encode())
-        _, after, refusal = taken(entry, cluster)
+        _, after, refusal = apply_conf_change_entry(entry, cluster)
         assert refusal is None, refusal
         cluster = after
         entries.append(entry)
@@ -141,8 +141,8 @@ def plan(survivor: Survivor) -> list[Entry]:
     return entries
 
 
-def perform(
-    survivor: Survivor,
+def convert_to_new_cluster(
+    survivor: SurvivingMember,
     directory: DataDirectory,
     database: StateStore,
     log: LogStore,
@@ -152,16 +152,17 @@ def perform(
     """Turn the survivor into a new cluster by updating its identity, log and database. Blocks.
 
     `cluster_id` is the new cluster's id, unless an interrupted attempt has already chosen one.
-    Raises the errors of `plan` and of storage, and may be repeated after any of them.
+    Raises the errors of `plan_single_voter_entries` and of storage, and may be repeated after any
+    of them.
     """
-    changes = plan(survivor)
+    changes = plan_single_voter_entries(survivor)
     identity = survivor.identity
-    if not survivor.unfinished:
+    if not survivor.has_interrupted_attempt:
         assert cluster_id not in {0, identity.cluster_id, *identity.former_ids}
         identity = replace(
             identity,
             cluster_id=cluster_id,
-            origin_id=identity.served_id,
+            origin_id=identity.original_cluster_id,
             former_ids=(*identity.former_ids, identity.cluster_id),
         )
         directory.replace_identity(identity)
@@ -173,7 +174,7 @@ def perform(
 
 
 def _append_committed_changes(
-    log: LogStore, changes: Sequence[Entry], survivor: Survivor, *, member_id: int
+    log: LogStore, changes: Sequence[Entry], survivor: SurvivingMember, *, member_id: int
 ) -> None:
     last = changes[-1] if changes else None
     term = last.term if last is not None else max(survivor.hard_state.term, survivor.last_term)

@@ -18,14 +18,14 @@ from kingbus.errors import KingbusError
 from kingbus.node.errors import LaggingVoterError, TransferError
 from kingbus.node.fitness import (
     HUNG_WRITE_SECONDS,
-    LATE_WRITE_SECONDS,
     SLOW_WRITE_SECONDS,
-    Fitness,
+    SUCCESSOR_WRITE_SECONDS_MAX,
+    VoterHealth,
     find_fitter_voters,
     successor_sort_key,
 )
-from kingbus.node.leader_retry import Driver, LeaderRetry
-from kingbus.node.peers import Peers
+from kingbus.node.leader_retry import LeaderRetry, RaftLeaderInterface
+from kingbus.node.peers import PeerTracker
 from kingbus.node.slow_disk import WriteDelay
 from kingbus.raft.raw_node import RawNode
 from kingbus.transport.peer import PeerFacts
@@ -43,18 +43,20 @@ The pause follows a transfer that failed, or whose target did not report whether
 """
 
 
-class Duties(Protocol):
+class LeaderHealthMonitor(Protocol):
     """Reports health problems that should make a Raft leader hand over, such as a full disk or an
     unreachable MySQL source.
     """
 
-    def troubles(self) -> set[str]:
+    def suspected_problems(self) -> set[str]:
         """Return a name for each suspected health problem of this Raft leader, such as a full disk.
         Called at every Raft tick.
         """
         ...
 
-    async def survey(self, voters: Collection[int]) -> tuple[Fitness, dict[int, Fitness]]:
+    async def query_voter_health(
+        self, voters: Collection[int]
+    ) -> tuple[VoterHealth, dict[int, VoterHealth]]:
         """Ask the given Raft voters about their health. Return this member's own health, and that
         of each voter that answers within about a second.
         """
@@ -70,9 +72,9 @@ class Handover:
     def __init__(
         self,
         *,
-        driver: Driver,
+        driver: RaftLeaderInterface,
         raw: RawNode,
-        peers: Peers,
+        peers: PeerTracker,
         retry: LeaderRetry,
         connection_to: Callable[[int], PeerFacts | None],
     ) -> None:
@@ -81,7 +83,7 @@ class Handover:
         self._peers = peers
         self._retry = retry
         self._connection_to = connection_to
-        self.duties: Duties | None = None
+        self.duties: LeaderHealthMonitor | None = None
         self._delays: dict[int, WriteDelay] = defaultdict(WriteDelay)
         self._troubles: set[str] = set()
         self._due = trio.Event()
@@ -110,9 +112,9 @@ class Handover:
                 self._delays[member_id].tick(appended=raw.last_index, written=written)
             elif progress := raw.progress(member_id):
                 self._delays[member_id].tick(appended=raw.last_index, written=progress.match)
-        troubles = self.duties.troubles() if self.duties is not None else set()
+        troubles = self.duties.suspected_problems() if self.duties is not None else set()
         if self._own_write_delay() >= SLOW_WRITE_SECONDS:
-            troubles.update(find_fitter_voters(*self._add_write_delays(Fitness(), {})).values())
+            troubles.update(find_fitter_voters(*self._add_write_delays(VoterHealth(), {})).values())
         if troubles - self._troubles:
             self._surveys.reset()
             self._retries.reset()
@@ -139,19 +141,22 @@ class Handover:
                     own, {each: others[each] for each in better}, self._tried
                 )
                 await self._transfer_or_back_off(target, better[target], others[target])
-            self._due, self._survey_at = trio.Event(), trio.current_time() + self._surveys.next()
+            self._due, self._survey_at = (
+                trio.Event(),
+                trio.current_time() + self._surveys.next_delay(),
+            )
 
-    async def _transfer_or_back_off(self, target: int, reason: str, fitness: Fitness) -> None:
+    async def _transfer_or_back_off(self, target: int, reason: str, fitness: VoterHealth) -> None:
         _log.warning("transferring leadership", reason=reason)
         try:
             await self.transfer(target)
         except KingbusError as error:
             _log.warning("leadership was not transferred", reason=error.explain())
         else:
-            if fitness.is_full is not None:
+            if fitness.is_disk_full is not None:
                 return
         self._tried.add(target)
-        self._retry_at = trio.current_time() + self._retries.next()
+        self._retry_at = trio.current_time() + self._retries.next_delay()
 
     async def transfer(self, member_id: int | None = None) -> int:
         """Transfer leadership to a voter, by default the fittest, and return the new leader's id.
@@ -180,7 +185,7 @@ class Handover:
         driver.begin_transfer(target)
         with trio.move_on_after(2 * driver.settings.election_seconds):
             while self._raw.leader_id in {0, driver.member_id}:
-                await driver.progressed()
+                await driver.wait_for_raft_progress()
         leader_id = self._raw.leader_id
         if leader_id in {0, driver.member_id} or (member_id is not None and leader_id != target):
             raise TransferError(f"leadership did not move to {member.name}")
@@ -199,10 +204,12 @@ class Handover:
         up = self._peers.active() - {self._driver.member_id}
         return [each for each in self._driver.cluster.voters if each in up]
 
-    async def _survey_voter_fitness(self) -> tuple[Fitness, dict[int, Fitness]]:
+    async def _survey_voter_fitness(self) -> tuple[VoterHealth, dict[int, VoterHealth]]:
         if self.duties is None or not self._running_follower_ids():
-            return self._add_write_delays(Fitness(), {})
-        return self._add_write_delays(*await self.duties.survey(self._running_follower_ids()))
+            return self._add_write_delays(VoterHealth(), {})
+        return self._add_write_delays(
+            *await self.duties.query_voter_health(self._running_follower_ids())
+        )
 
     def _own_write_delay(self) -> float:
         """Return the usual time, in seconds, that this leader's disk takes to store a Raft entry.
@@ -215,17 +222,17 @@ class Handover:
         return (delay.waiting if hangs else delay.usual) * tick
 
     def _add_write_delays(
-        self, own: Fitness, said: Mapping[int, Fitness]
-    ) -> tuple[Fitness, dict[int, Fitness]]:
+        self, own: VoterHealth, said: Mapping[int, VoterHealth]
+    ) -> tuple[VoterHealth, dict[int, VoterHealth]]:
         """Return the health reports of this Raft leader and of the running voters, completed with
         each one's measured disk write delay.
         """
         tick = self._driver.settings.heartbeat_seconds
         return replace(own, delay=self._own_write_delay()), {
             each: replace(
-                said.get(each, Fitness()),
+                said.get(each, VoterHealth()),
                 delay=self._delays[each].worst_case_delay * tick,
-                waiting=LATE_WRITE_SECONDS
+                waiting=SUCCESSOR_WRITE_SECONDS_MAX
                 if self._peers.lags_in_applying(each)
                 else self._delays[each].waiting * tick,
             )
@@ -233,7 +240,7 @@ class Handover:
         }
 
     def _choose_best_successor(
-        self, own: Fitness, others: Mapping[int, Fitness], tried: Collection[int] = ()
+        self, own: VoterHealth, others: Mapping[int, VoterHealth], tried: Collection[int] = ()
     ) -> int:
         def order(member_id: int) -> tuple[float, ...]:
             progress, connection = self._raw.progress(member_id), self._connection_to(member_id)

@@ -41,7 +41,7 @@ class Inbox:
             self._bytes += len(message.snapshot.data)
         return True
 
-    def take(self) -> deque[Message]:
+    def pop_all_messages(self) -> deque[Message]:
         """Remove and return all waiting messages, oldest first."""
         messages, self._messages = self._messages, deque()
         self._bytes = 0
@@ -49,7 +49,7 @@ class Inbox:
             self._room.notify()
         return messages
 
-    async def wait_room(self) -> None:
+    async def wait_for_free_space(self) -> None:
         """Wait until the queue holds at most INBOX_BYTES_MAX bytes."""
         while self._bytes > INBOX_BYTES_MAX:
             await self._room.wait()

@@ -24,7 +24,7 @@ RECORD_OVERHEAD_BYTES: Final = 128
 """An upper bound on the bytes that the log's record format adds to each entry."""
 
 
-class Intake:
+class AppendThrottle:
     """Delays the leader's Raft appends while this member catches up, so that it does not store
     entries faster than it can apply them.
 
@@ -72,7 +72,7 @@ class Intake:
                 index, term = part[-1].index, part[-1].term
         return True
 
-    def take(self, last_index: Callable[[], int]) -> Iterator[Message]:
+    def pop_ready_appends(self, last_index: Callable[[], int]) -> Iterator[Message]:
         """Yield the delayed appends that may be stored now.
 
         The caller passes each append to the Raft core, whose last index `last_index` returns.

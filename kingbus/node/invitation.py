@@ -21,9 +21,9 @@ from kingbus.beat import next_aligned_time
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import Member, check_member_name, normalize_url
-from kingbus.net.connection_limits import ConnectionLimiter, Slot
-from kingbus.net.open_files import PortLimits
-from kingbus.node.discovery import ASK_SECONDS_MAX
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
+from kingbus.net.open_files import PortConnectionLimits
+from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX
 from kingbus.pb import peer_pb2
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, name_of
@@ -93,7 +93,7 @@ async def invite_absent_members(
             body = json.dumps(asdict(invitation)).encode()
             with suppress(TransportError):
                 await call_url(
-                    url, INVITE_CALL_METHOD, body, timeout_seconds=ASK_SECONDS_MAX, dial=dial
+                    url, INVITE_CALL_METHOD, body, timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial
                 )
         calling.discard(member.id)
 
@@ -122,7 +122,7 @@ class InvitationListener:
         self._without_hello: set[str] = set()
 
     @property
-    def was_dialled_by_member(self) -> bool:
+    def was_contacted_by_member(self) -> bool:
         """Whether a member of an existing cluster has tried to connect to this empty node. This
         detects clusters of kingbus 0.2.0, which sends no invitations.
 
@@ -155,8 +155,8 @@ class InvitationListener:
                 nursery.cancel_scope.cancel()
             return b""
 
-        async def accept(stream: trio.SocketStream, visitor: Slot) -> None:
-            with suppress(OSError), trio.move_on_after(ASK_SECONDS_MAX):
+        async def accept(stream: trio.SocketStream, visitor: ConnectionSlot) -> None:
+            with suppress(OSError), trio.move_on_after(PEER_QUERY_SECONDS_MAX):
                 # The server name that a TLS client asks for is sent unencrypted, so a peek finds
                 # it.
                 if CLUSTER_NAME.encode() in await stream.socket.recv(
@@ -166,7 +166,7 @@ class InvitationListener:
             await transport.accept(stream, visitor)
 
         transport.register(INVITE_CALL_METHOD, invited, strangers=True)
-        door = ConnectionLimiter("peers", PortLimits.now().peers)
+        door = ConnectionLimiter("peers", PortConnectionLimits.for_current_process().peers)
         async with trio.open_nursery() as nursery:
             await door.serve([listener], accept, refuse=trio.aclose_forcefully, nursery=nursery)
 

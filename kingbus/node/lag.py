@@ -33,7 +33,7 @@ CATCH_UP_POLL_SECONDS: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lag:
+class MemberLag:
     """How far this cluster member lags behind the Raft leader. `seconds` is the minimum time for
     which a committed entry has been waiting to be applied here.
     """
@@ -42,7 +42,7 @@ class Lag:
     seconds: float = 0.0
 
     @property
-    def is_long(self) -> bool:
+    def is_known_to_be_behind(self) -> bool:
         """Whether the member is known to be behind, as opposed to merely having no news of a
         leader.
         """
@@ -57,29 +57,29 @@ class LagEstimate:
         self._is_waiting = False
         self._since = 0.0
 
-    def told(self, now: float) -> None:
+    def record_commit_index_reported(self, now: float) -> None:
         """Record that the leader has reported its commit index."""
         self._had_caught_up = self.lag(now).has_caught_up
         self._is_waiting, self._since = True, now
 
-    def reached(self, now: float, *, is_learner: bool = False) -> None:
+    def record_commit_index_applied(self, now: float, *, is_learner: bool = False) -> None:
         """Record that this member has applied the commit index that the leader last reported."""
         lag = self.lag(now)
         limit = BEHIND_LAG_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_LAG_SECONDS
         self._had_caught_up = lag.seconds <= limit
         self._is_waiting, self._since = False, now
 
-    def lag(self, now: float) -> Lag:
+    def lag(self, now: float) -> MemberLag:
         """Return the member's lag at the time `now`."""
         passed = now - self._since
         limit = BEHIND_LAG_SECONDS if self._is_waiting else LEADER_SILENCE_SECONDS_MAX
-        return Lag(
+        return MemberLag(
             has_caught_up=self._had_caught_up and passed <= limit,
             seconds=passed if self._is_waiting else 0.0,
         )
 
 
-class LagWatch:
+class LagMonitor:
     """Measures this member's lag by asking the leader for its commit index.
 
     Start `run` beside the Raft driver, whose methods are passed to the constructor.
@@ -107,11 +107,11 @@ class LagWatch:
         up. The member was behind at least up to this index.
         """
 
-    def now(self) -> Lag:
+    def now(self) -> MemberLag:
         """Return how far this member currently lags behind the Raft leader. A leader never lags,
         because it has every committed entry.
         """
-        return Lag() if self._leads() else self._evidence.lag(trio.current_time())
+        return MemberLag() if self._leads() else self._evidence.lag(trio.current_time())
 
     async def run(self) -> None:
         """Ask for the leader's commit index and time how long applying it takes, until
@@ -128,9 +128,11 @@ class LagWatch:
             self.was_answered, self.told = True, index
             if not self.now().has_caught_up:
                 self.missed = index
-            self._evidence.told(trio.current_time())
+            self._evidence.record_commit_index_reported(trio.current_time())
             await self._wait_applied(index)
-            self._evidence.reached(trio.current_time(), is_learner=self._is_learner())
+            self._evidence.record_commit_index_applied(
+                trio.current_time(), is_learner=self._is_learner()
+            )
             await trio.sleep(
                 LAG_POLL_SECONDS if self.now().has_caught_up else CATCH_UP_POLL_SECONDS
             )

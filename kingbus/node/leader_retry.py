@@ -16,7 +16,7 @@ from kingbus.node.errors import (
     TransferError,
 )
 from kingbus.node.leadership import Leadership
-from kingbus.node.peers import Peers
+from kingbus.node.peers import PeerTracker
 from kingbus.node.proposals import Proposal
 from kingbus.node.status import NodeSettings
 from kingbus.raft.types import ConfChangeV2
@@ -24,7 +24,7 @@ from kingbus.raft.types import ConfChangeV2
 _T = TypeVar("_T")
 
 
-class Driver(Protocol):
+class RaftLeaderInterface(Protocol):
     """The methods of `RaftDriver` that the leader needs to change the cluster's membership and to
     transfer leadership.
     """
@@ -52,11 +52,11 @@ class Driver(Protocol):
         """Start a transfer of leadership to this voter; nothing can be proposed meanwhile."""
         ...
 
-    async def progressed(self) -> None:
+    async def wait_for_raft_progress(self) -> None:
         """Wait until the role, term, leader or applied index changes."""
         ...
 
-    async def next_round(self) -> None:
+    async def wait_for_next_iteration(self) -> None:
         """Wait until the Raft driver has processed its inputs once more, after which any Raft state
         may have changed.
         """
@@ -66,7 +66,7 @@ class Driver(Protocol):
 class LeaderRetry:
     """Retries an operation of the leader while it fails for a temporary reason."""
 
-    def __init__(self, *, driver: Driver, peers: Peers) -> None:
+    def __init__(self, *, driver: RaftLeaderInterface, peers: PeerTracker) -> None:
         self._driver = driver
         self._peers = peers
 
@@ -90,6 +90,6 @@ class LeaderRetry:
                 except (UnhealthyClusterError, NotCaughtUpError, TransferError):
                     if self._peers.can_judge_liveness:
                         raise
-                await driver.next_round()
+                await driver.wait_for_next_iteration()
         driver.check_leader()
         return attempt()

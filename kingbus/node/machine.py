@@ -11,7 +11,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.pb import record_pb2
 from kingbus.raft.storage import Storage
 from kingbus.raft.types import ConfState, Entry, HardState, Message, Snapshot
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 from kingbus.storage.log import LogWrite
 from kingbus.transport.peer import PeerFacts
 
@@ -53,33 +53,33 @@ class StateMachine(Protocol):
         """Whether `apply` has postponed work, to keep the event loop responsive."""
         ...
 
-    def do_postponed(self) -> None:
+    def run_one_postponed_task(self) -> None:
         """Do one part of the work that `apply` has postponed to keep the event loop responsive, if
         any is left.
         """
         ...
 
 
-class SteadyMachine(Protocol):
+class FastPathStateMachine(Protocol):
     """The methods that the state machine offers to the fast path, which commits one small Raft
     entry at a time without switching tasks.
     """
 
-    def apply_steady(self, entry: Entry) -> bool:
+    def try_apply_on_fast_path(self, entry: Entry) -> bool:
         """Apply the next Raft entry in memory, on the fast path. Return False, with nothing
         changed, if the entry needs the general `apply`.
         """
         ...
 
-    def serve_steady(self) -> None:
+    def deliver_fast_path_batches(self) -> None:
         """Send the binlog events of the Raft entries that were just applied on the fast path
-        (`apply_steady`) to the replicas that are waiting for new events.
+        (`try_apply_on_fast_path`) to the replicas that are waiting for new events.
         """
         ...
 
-    def flush(self) -> None:
-        """Write to the database the changes that the fast path (`apply_steady`) has so far made
-        only in memory. Called once per Raft tick.
+    def flush_deferred_writes(self) -> None:
+        """Write to the database the changes that the fast path (`try_apply_on_fast_path`) has so
+        far made only in memory. Called once per Raft tick.
         """
         ...
 
@@ -102,14 +102,14 @@ class DiskSpace(Protocol):
     the node.
     """
 
-    async def wait_for_log_space(self, error: NoRoomError) -> None:
+    async def wait_for_log_space(self, error: DiskFullError) -> None:
         """Wait until a log write that failed for lack of space, changing nothing, may be
         retried.
         """
         ...
 
     @property
-    def takes_state(self) -> bool:
+    def has_space_for_state(self) -> bool:
         """Whether the disk has enough free space to write the state machine's database now."""
         ...
 
@@ -126,7 +126,7 @@ class Log(Storage, Protocol):
     def write(self, write: LogWrite) -> None:
         """Make a write durable. Blocks; called in a thread, one write at a time.
 
-        Raises NoRoomError on a full disk, and then nothing has changed.
+        Raises DiskFullError on a full disk, and then nothing has changed.
         """
         ...
 
@@ -169,7 +169,7 @@ class Log(Storage, Protocol):
         ...
 
 
-class Snapshots(Protocol):
+class SnapshotStateMachine(Protocol):
     """The methods that the state machine needs for Raft snapshots, which are required once old log
     entries are removed.
 
@@ -183,7 +183,7 @@ class Snapshots(Protocol):
         """The index of the first entry that the state machine still needs; 1 if it needs all."""
         ...
 
-    def make(self) -> tuple[int, bytes]:
+    def make_snapshot(self) -> tuple[int, bytes]:
         """Return the Raft index just before the first entry that is still needed, and the
         serialized state at that index, from which a snapshot is built.
 
@@ -191,7 +191,7 @@ class Snapshots(Protocol):
         """
         ...
 
-    def check(self, snapshot: Snapshot) -> None:
+    def check_snapshot(self, snapshot: Snapshot) -> None:
         """Raise a KingbusError if this snapshot cannot be installed here."""
         ...
 
@@ -208,7 +208,7 @@ class Snapshots(Protocol):
         ...
 
 
-class Writer(Protocol):
+class LogWriterThread(Protocol):
     """Runs one log write at a time in a thread, while the event loop waits briefly for it."""
 
     seconds: float
@@ -237,16 +237,16 @@ class Writer(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class SteadyPathParts:
+class FastPathComponents:
     """The state machine and the log writer for the fast path, which commits one small Raft entry at
     a time without switching tasks.
     """
 
-    machine: SteadyMachine
-    writer: Writer
+    machine: FastPathStateMachine
+    writer: LogWriterThread
 
 
-class Runner(Protocol):
+class ThreadRunner(Protocol):
     """Runs a blocking call in a thread."""
 
     def __call__(self, function: Callable[[*_Ts], _T], *args: *_Ts) -> Awaitable[_T]: ...

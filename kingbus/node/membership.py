@@ -27,8 +27,8 @@ from kingbus.node.errors import (
 )
 from kingbus.node.handover import Handover
 from kingbus.node.lag import FAR_BEHIND_ENTRIES
-from kingbus.node.leader_retry import Driver, LeaderRetry
-from kingbus.node.peers import Peers
+from kingbus.node.leader_retry import LeaderRetry, RaftLeaderInterface
+from kingbus.node.peers import PeerTracker
 from kingbus.node.proposals import Proposal
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.raw_node import RawNode
@@ -36,13 +36,19 @@ from kingbus.raft.raw_node import RawNode
 _log = get_logger("node")
 
 
-class Membership:
+class MembershipChanger:
     """Adds, promotes, replaces and removes cluster members on the Raft leader, one change at a
     time. Changes are proposed through the Raft driver; this class only reads the Raft core's state.
     """
 
     def __init__(
-        self, *, driver: Driver, raw: RawNode, peers: Peers, retry: LeaderRetry, handover: Handover
+        self,
+        *,
+        driver: RaftLeaderInterface,
+        raw: RawNode,
+        peers: PeerTracker,
+        retry: LeaderRetry,
+        handover: Handover,
     ) -> None:
         self._driver = driver
         self._raw = raw
@@ -185,7 +191,7 @@ class Membership:
         done = await self._commit_member_change(change)
         with trio.move_on_after(driver.settings.election_seconds):
             while replaced.id in driver.cluster:
-                await driver.progressed()
+                await driver.wait_for_raft_progress()
         return driver.cluster.require(done.member.id)
 
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> None:

@@ -14,7 +14,7 @@ from kingbus.raft.types import Message, MessageType
 REPEATED_MESSAGE_TYPES = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
 
 
-class OpenRequests:
+class PendingElectionRequests:
     """Remembers the last vote or transfer request to each member, so that it can be repeated.
 
     This class only reads from the Raft core.
@@ -30,7 +30,7 @@ class OpenRequests:
         """
         self._sent[request.to] = request
 
-    def answered(self, response: Message) -> None:
+    def record_vote_response(self, response: Message) -> None:
         """Forget the vote request to a member that has granted or refused its vote."""
         request = self._sent.get(response.from_)
         if request is None or request.type is not MessageType.VOTE:

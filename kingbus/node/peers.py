@@ -38,10 +38,10 @@ each heartbeat response.
 The response's `index` field then holds the next entry to apply. Older kingbus versions neither set
 nor read that field.
 """
-_LAG_MARK_SPACING_BYTES = 1 << 20
+_LAG_SAMPLE_INTERVAL_BYTES = 1 << 20
 
 
-class Peers:
+class PeerTracker:
     """Tracks when each peer was heard from, and how far it lags.
 
     Times are by the event loop's clock. This class only reads from the Raft core.
@@ -65,7 +65,7 @@ class Peers:
         self._acknowledged: dict[int, tuple[int, int]] = {}
         self._next_to_apply: dict[int, int] = {}
         self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
-        self._marks: deque[int] = deque(maxlen=PEER_LAG_BYTES_MAX // _LAG_MARK_SPACING_BYTES + 1)
+        self._marks: deque[int] = deque(maxlen=PEER_LAG_BYTES_MAX // _LAG_SAMPLE_INTERVAL_BYTES + 1)
         """The Raft index that was reached after each of the last megabytes of applied entries. A
         peer that is behind the oldest of these indexes lags by too many bytes.
         """
@@ -75,7 +75,7 @@ class Peers:
 
     # --- called by the driver ---
 
-    def arrived(self, message: Message) -> None:
+    def record_queued_message(self, message: Message) -> None:
         """Record that a peer's message was queued for the driver's loop."""
         self._ever_heard.add(message.from_)
         if message.type not in _MESSAGE_TYPES_WITHOUT_LOG:
@@ -85,7 +85,7 @@ class Peers:
         """Record the time at which the driver processes a message from this member."""
         self._heard[member_id] = now
 
-    def acknowledged(self, member_id: int, term: int, index: int) -> None:
+    def record_acknowledged_index(self, member_id: int, term: int, index: int) -> None:
         """Record that the member acknowledged its log up to `index` while this node led in
         `term`.
         """
@@ -96,7 +96,7 @@ class Peers:
         """Record the backlog of unapplied entries that a heartbeat's answer reports, if any."""
         self._next_to_apply[answer.from_] = answer.index
 
-    def is_news(self, acknowledgement: Message, committed: int) -> bool:
+    def should_send_acknowledgement(self, acknowledgement: Message, committed: int) -> bool:
         """Record a Raft acknowledgement that this follower is about to send, and return whether the
         leader needs it.
 
@@ -120,8 +120,8 @@ class Peers:
         samples are used to judge by how many bytes a peer lags.
         """
         self._unmarked_bytes += size
-        if self._unmarked_bytes >= _LAG_MARK_SPACING_BYTES:
-            marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _LAG_MARK_SPACING_BYTES)
+        if self._unmarked_bytes >= _LAG_SAMPLE_INTERVAL_BYTES:
+            marks, self._unmarked_bytes = divmod(self._unmarked_bytes, _LAG_SAMPLE_INTERVAL_BYTES)
             self._marks.extend([index] * marks)
 
     def begin_leading(self) -> None:
@@ -136,7 +136,7 @@ class Peers:
         """Return whether the member has sent any Raft message since this node started."""
         return member_id in self._ever_heard
 
-    def took_part(self, member_id: int) -> bool:
+    def is_known_to_have_log(self, member_id: int) -> bool:
         """Return whether the member has sent a message that shows that it has a log on its disk."""
         return member_id in self._took_part
 
@@ -149,7 +149,7 @@ class Peers:
         heard = self._heard.get(member_id)
         return None if heard is None else trio.current_time() - heard
 
-    def has_ended(self, member_id: int) -> bool:
+    def is_process_down(self, member_id: int) -> bool:
         """Return whether the member's process is known to have ended."""
         connection = self._connection_to(member_id)
         return connection is not None and connection.is_down
@@ -160,7 +160,7 @@ class Peers:
         """
         since = trio.current_time() - self._settings.election_seconds
         heard = (who for who, when in self._heard.items() if when >= since)
-        return {self._member_id, *(who for who in heard if not self.has_ended(who))}
+        return {self._member_id, *(who for who in heard if not self.is_process_down(who))}
 
     @property
     def can_judge_liveness(self) -> bool:

@@ -31,9 +31,9 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.append_task import AppendTask
 from kingbus.node.apply_task import ApplyTask
-from kingbus.node.changes import taken
+from kingbus.node.changes import apply_conf_change_entry
 from kingbus.node.compaction import LogCompaction
-from kingbus.node.copy_gate import CopyGate
+from kingbus.node.copy_gate import BulkCopyMessageFilter
 from kingbus.node.core import build_raft_config, initial_hard_state, to_raft_conf_state
 from kingbus.node.errors import (
     EntryTooLargeError,
@@ -44,29 +44,29 @@ from kingbus.node.errors import (
 )
 from kingbus.node.handover import Handover
 from kingbus.node.inbox import Inbox
-from kingbus.node.intake import Intake
-from kingbus.node.lag import FAR_BEHIND_ENTRIES, LagWatch
+from kingbus.node.intake import AppendThrottle
+from kingbus.node.lag import FAR_BEHIND_ENTRIES, LagMonitor
 from kingbus.node.leader_retry import LeaderRetry
 from kingbus.node.leadership import Leadership
 from kingbus.node.machine import (
     AppliedBatch,
     DiskSpace,
+    FastPathComponents,
     Log,
     NodeTransport,
-    Runner,
-    Snapshots,
+    SnapshotStateMachine,
     StateMachine,
-    SteadyPathParts,
+    ThreadRunner,
 )
-from kingbus.node.membership import Membership
-from kingbus.node.open_requests import REPEATED_MESSAGE_TYPES, OpenRequests
-from kingbus.node.peers import BACKLOG_ENTRIES_MAX, Peers
+from kingbus.node.membership import MembershipChanger
+from kingbus.node.open_requests import REPEATED_MESSAGE_TYPES, PendingElectionRequests
+from kingbus.node.peers import BACKLOG_ENTRIES_MAX, PeerTracker
 from kingbus.node.proposals import Proposal, ProposalCallback, Proposals
-from kingbus.node.reads import Reads
+from kingbus.node.reads import ReadIndexRequests
 from kingbus.node.sent_snapshots import SentSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
-from kingbus.node.steady import PathCounts, SteadyPath
-from kingbus.node.succession import Succession
+from kingbus.node.steady import CommitFastPath, CommitStepCounters
+from kingbus.node.succession import EarlyElectionSchedule
 from kingbus.pb import record_pb2
 from kingbus.raft.errors import ProposalDroppedError, RaftError
 from kingbus.raft.raw_node import RawNode
@@ -102,7 +102,7 @@ _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 
 LATE_HEARTBEAT_LOG_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
-CATCH_UP_TICKS_DIVISOR = 2
+MISSED_TICK_REPLAY_DIVISOR = 2
 """After a stall of the process, the missed Raft ticks that are replayed at once are limited to the
 election timeout divided by this number.
 """
@@ -130,13 +130,13 @@ class RaftDriver:
         machine: StateMachine,
         transport: NodeTransport,
         random: random_module.Random,
-        runner: Runner,
+        runner: ThreadRunner,
         settings: NodeSettings | None = None,
         bootstrap: Sequence[Member] = (),
         foreseen: Cluster | None = None,
-        snapshots: Snapshots | None = None,
+        snapshots: SnapshotStateMachine | None = None,
         room: DiskSpace | None = None,
-        steady: SteadyPathParts | None = None,
+        steady: FastPathComponents | None = None,
         weigh: Callable[[Entry], int] = lambda entry: len(entry.data),
     ) -> None:
         self.member_id = member_id
@@ -149,7 +149,7 @@ class RaftDriver:
         self._transport = transport
         self._compaction = LogCompaction(log=log, snapshots=snapshots, runner=runner)
         if snapshots is not None:
-            log.set_snapshot_source(lambda: self._compaction.make(self._cluster))
+            log.set_snapshot_source(lambda: self._compaction.make_snapshot(self._cluster))
         self._applied = machine.applied_index
         recorded, _ = log.initial_state()
         hard_state = initial_hard_state(recorded, applied=self._applied, log=log)
@@ -165,13 +165,13 @@ class RaftDriver:
             )
         )
         if bootstrap:
-            self._raw.bootstrap([(m.id, m.to_context().SerializeToString()) for m in bootstrap])
+            self._raw.bootstrap([(m.id, m.to_protobuf().SerializeToString()) for m in bootstrap])
 
         self._work = trio.Event()
         self._is_resting = False
-        self._counts = PathCounts("general")
+        self._counts = CommitStepCounters("general")
         self._inbox = Inbox()
-        self.gate = CopyGate(lambda: self._raw.last_index)
+        self.gate = BulkCopyMessageFilter(lambda: self._raw.last_index)
         self._responses: deque[Message] = deque()
         self._unreachable: set[int] = set()
         self._sent_snapshots = SentSnapshots()
@@ -199,7 +199,7 @@ class RaftDriver:
         self._proposals = Proposals()
         self._progressed = Broadcast()
         self._round_done = Broadcast()
-        self._reads = Reads(
+        self._reads = ReadIndexRequests(
             member_id=member_id,
             raw=self._raw,
             settings=self.settings,
@@ -208,8 +208,8 @@ class RaftDriver:
             wake=self._wake,
         )
         self._seen: tuple[Role, int, int] = (Role.FOLLOWER, 0, 0)
-        self._succession = Succession(member_id)
-        self._open_requests = OpenRequests(self._raw)
+        self._succession = EarlyElectionSchedule(member_id)
+        self._open_requests = PendingElectionRequests(self._raw)
         # This is the Raft index of the last membership change that this node proposed.
         self._change_index = 0
         self._next_tick = 0.0
@@ -219,20 +219,20 @@ class RaftDriver:
         self._removed: Removed | None = None
         self._failure: BaseException | None = None
 
-        self.peers = Peers(
+        self.peers = PeerTracker(
             member_id=member_id,
             raw=self._raw,
             settings=self.settings,
             connection_to=transport.facts,
         )
-        self.lag = LagWatch(
+        self.lag = LagMonitor(
             read_index=self.read_index,
             wait_applied=self.wait_applied,
             leads=lambda: self.leadership.is_ready,
             is_learner=lambda: self.role == "learner",
         )
-        self.intake = Intake(
-            backlog=lambda: self.backlog,
+        self.intake = AppendThrottle(
+            backlog=lambda: self.unapplied_entry_count,
             written=log.last_index,
             is_learner=lambda: self.role == "learner" and not self.gate.is_copying,
         )
@@ -240,12 +240,12 @@ class RaftDriver:
         self.handover = Handover(
             driver=self, raw=self._raw, peers=self.peers, retry=retry, connection_to=transport.facts
         )
-        self.membership = Membership(
+        self.membership = MembershipChanger(
             driver=self, raw=self._raw, peers=self.peers, retry=retry, handover=self.handover
         )
-        self._steady: SteadyPath | None = None
+        self._steady: CommitFastPath | None = None
         if steady is not None:
-            self._steady = SteadyPath(
+            self._steady = CommitFastPath(
                 core=self._raw.steady,
                 machine=steady.machine,
                 transport=transport,
@@ -255,7 +255,7 @@ class RaftDriver:
                 proposals=self._proposals,
                 peers=self.peers,
                 room=room,
-                applied=self._note_applied,
+                applied=self._record_applied_entries,
                 wake=self._wake,
                 reopen=self._reopen,
                 fail=self._stop_with_error,
@@ -328,7 +328,7 @@ class RaftDriver:
     def _run_iteration(self) -> None:
         # Process messages before ticks: after a stall the inbox may contain the heartbeat of a
         # leader that the tick would declare lost.
-        self._take_inputs()
+        self._process_incoming_messages()
         self._run_due_ticks()
         self._campaign_if_due()
         self._work = trio.Event()
@@ -354,7 +354,7 @@ class RaftDriver:
         if steady is not None and self._failure is None and self._removed is None:
             steady.is_open = not self._work.is_set()
             if steady.held and steady.is_open:
-                steady.release()
+                steady.process_held_appends()
 
     def _reopen(self) -> bool:
         """Run the Raft loop's pending iteration at once, and return whether the fast (steady) path
@@ -381,13 +381,13 @@ class RaftDriver:
             # Handle a role change first, so that the leader's tasks stop before a message goes to a
             # new leader.
             self._handle_role_change()
-            self._handle(self._raw.ready())
+            self._dispatch_raft_output(self._raw.ready())
         if self._compaction.schedule_truncation(self._raw.applied):
-            self._append.cut()
+            self._append.request_log_truncation()
         self._handle_role_change()
         self._round_done.notify()
 
-    def _take_inputs(self) -> None:
+    def _process_incoming_messages(self) -> None:
         raw = self._raw
         while self._responses:
             self._pass_message_to_raft(self._responses.popleft())
@@ -407,24 +407,24 @@ class RaftDriver:
             else:
                 self._pass_message_to_raft(message)
             if message.type is MessageType.APP:
-                self._compaction.note_leader_commit(message.commit)
+                self._compaction.record_leader_commit(message.commit)
                 self._counts.append += len(message.entries)
             elif message.type is MessageType.VOTE_RESP:
-                self._open_requests.answered(message)
+                self._open_requests.record_vote_response(message)
             elif message.type is MessageType.APP_RESP and not message.reject:
                 self._counts.acknowledge += 1
-                self._sent_snapshots.acknowledged(message.from_, message.index)
+                self._sent_snapshots.record_acknowledgement(message.from_, message.index)
                 if raw.role is Role.LEADER and message.term == raw.term:
-                    self.peers.acknowledged(message.from_, message.term, message.index)
+                    self.peers.record_acknowledged_index(message.from_, message.term, message.index)
         if self.intake.waiting:
             self._step_delayed_appends()
         if self._unreachable:
             for member_id in sorted(self._unreachable):
                 raw.report_unreachable(member_id)
-                self._sent_snapshots.lost(member_id)
+                self._sent_snapshots.mark_snapshot_lost(member_id)
                 self._forget_leader_if_down(member_id, now)
             self._unreachable.clear()
-        for member_id, ok in self._sent_snapshots.take(now):
+        for member_id, ok in self._sent_snapshots.pop_transfer_outcomes(now):
             if not ok:
                 _log.info("a snapshot was not received", member=f"{member_id:x}")
             raw.report_snapshot(member_id, ok)
@@ -440,14 +440,14 @@ class RaftDriver:
             # Drop the delayed appends of a former or silent leader. They would look like signs of a
             # live leader, and delay the election.
             self.intake.clear()
-        for message in self.intake.take(lambda: self._raw.last_index):
+        for message in self.intake.pop_ready_appends(lambda: self._raw.last_index):
             self._pass_message_to_raft(message)
 
     def _take_inbox_messages(self) -> deque[Message]:
         """Take all waiting Raft messages from the inbox. Older appends that the fast (steady) path
         held back and cannot process come first.
         """
-        messages, steady = self._inbox.take(), self._steady
+        messages, steady = self._inbox.pop_all_messages(), self._steady
         if steady is not None and steady.held and (messages or steady.is_refused):
             messages.extendleft(reversed(steady.held))
             steady.held, steady.is_refused = [], False
@@ -464,10 +464,10 @@ class RaftDriver:
     def _forget_leader_if_down(self, member_id: int, now: float) -> None:
         """Stop following a leader whose process has ended."""
         raw = self._raw
-        if member_id != raw.leader_id or not self.peers.has_ended(member_id):
+        if member_id != raw.leader_id or not self.peers.is_process_down(member_id):
             return
         raw.forget_leader()
-        voters = {*self._cluster.voters, *self._cluster.outgoing}
+        voters = {*self._cluster.voters, *self._cluster.outgoing_voter_ids}
         self._succession.begin(voters=voters, leader_id=member_id, term=raw.term, now=now)
 
     def _campaign_if_due(self) -> None:
@@ -489,7 +489,9 @@ class RaftDriver:
         ):
             self._late_logged = now
             _log.warning("heartbeats are late: the loop is overloaded", ticks_missed=due - 1)
-        for _ in range(min(due, max(1, self.settings.election_ticks // CATCH_UP_TICKS_DIVISOR))):
+        for _ in range(
+            min(due, max(1, self.settings.election_ticks // MISSED_TICK_REPLAY_DIVISOR))
+        ):
             self._raw.tick()
             self.peers.tick()
         self._ticks += 1
@@ -499,7 +501,11 @@ class RaftDriver:
             self.handover.tick(written=self._log.last_index())
             self._detect_snapshot_reconnects()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
-        if self._raw.role is Role.FOLLOWER and alone and self.backlog <= FAR_BEHIND_ENTRIES:
+        if (
+            self._raw.role is Role.FOLLOWER
+            and alone
+            and self.unapplied_entry_count <= FAR_BEHIND_ENTRIES
+        ):
             # The cluster's only voter starts a Raft election at once, without waiting for the
             # election timeout. It does so only as a follower, because a candidate would restart its
             # own election whenever a disk sync takes more than a tick. It also waits until few
@@ -523,9 +529,9 @@ class RaftDriver:
             if connection is not None and connection.last_accepted is not None:
                 self._sent_snapshots.record_reconnect(member_id, connection.last_accepted)
 
-    def _handle(self, ready: Ready) -> None:
+    def _dispatch_raft_output(self, ready: Ready) -> None:
         for state in ready.read_states:
-            self._reads.answered(state)
+            self._reads.complete_read_request(state)
         outgoing: list[Message] = []
         for message in ready.messages:
             if message.to == APPEND_THREAD:
@@ -542,14 +548,19 @@ class RaftDriver:
                     )
                 elif message.type in REPEATED_MESSAGE_TYPES:
                     self._open_requests.sent(message)
-                elif message.type is _HEARTBEAT_RESP and self.backlog > BACKLOG_ENTRIES_MAX:
+                elif (
+                    message.type is _HEARTBEAT_RESP
+                    and self.unapplied_entry_count > BACKLOG_ENTRIES_MAX
+                ):
                     message.index = self._applied + 1
                 outgoing.append(message)
         if outgoing:
             self._send_to_peers(outgoing)
 
     def _send_to_peers(self, messages: list[Message]) -> None:
-        self._transport.send(self.gate.outgoing(messages) if self.gate.is_engaged else messages)
+        self._transport.send(
+            self.gate.filter_outgoing_messages(messages) if self.gate.is_engaged else messages
+        )
 
     def _handle_role_change(self) -> None:
         """Act on changes of role, term and leader."""
@@ -562,7 +573,7 @@ class RaftDriver:
             self._give_up_leadership(
                 ProposalLostError(f"this node's leadership of Raft term {old_term} was lost")
             )
-            self._sent_snapshots.forget()
+            self._sent_snapshots.clear()
         if seen[:2] != (old_role, old_term) and raw.role is Role.LEADER:
             self.peers.begin_leading()
             self.handover.begin_leading()
@@ -599,17 +610,17 @@ class RaftDriver:
         for message in responses:
             if message.to == self.member_id:
                 self._responses.append(message)
-            elif self._needs_sending(message):
+            elif self._should_send_response(message):
                 outgoing.append(message)
         if outgoing:
             self._transport.send(outgoing)
         if self._responses:
             self._wake()
 
-    def _needs_sending(self, response: Message) -> bool:
+    def _should_send_response(self, response: Message) -> bool:
         if response.type is not MessageType.APP_RESP or response.reject:
             return True
-        return self.peers.is_news(response, self._raw.committed)
+        return self.peers.should_send_acknowledgement(response, self._raw.committed)
 
     # --- called by the apply task ---
 
@@ -629,7 +640,7 @@ class RaftDriver:
                 # includes it.
                 members[entry.index] = cluster.to_record()
                 continue
-            change, cluster, refusal = taken(entry, cluster)
+            change, cluster, refusal = apply_conf_change_entry(entry, cluster)
             if refusal is not None:
                 # Every node refuses this change, because all have the same membership at this
                 # index.
@@ -647,18 +658,18 @@ class RaftDriver:
             self._cluster = cluster
             self._log.set_conf_state(cluster.index, to_raft_conf_state(cluster))
             self._adopt_membership()
-        self._proposals.settle(entries, errors=errors)
+        self._proposals.complete_applied_entries(entries, errors=errors)
         self._counts.apply += len(entries)
-        self._note_applied(self._applied, sum(len(entry.data) for entry in entries))
+        self._record_applied_entries(self._applied, sum(len(entry.data) for entry in entries))
         raw = self._raw
         self._handle_role_change()
         if raw.role is Role.LEADER and entries[-1].term == raw.term:
             self.leadership.set(raw.term)
 
-    def _note_applied(self, index: int, size: int) -> None:
+    def _record_applied_entries(self, index: int, size: int) -> None:
         self._applied = index
         self._log.note_applied(index)
-        self._compaction.note_applied(index)
+        self._compaction.record_applied_index(index)
         self.peers.applied(index, size)
         self._progressed.notify()
 
@@ -685,7 +696,7 @@ class RaftDriver:
             if message.type is _HEARTBEAT_RESP:
                 self.peers.record_heartbeat_answer(message)
             elif self.intake.waiting or (
-                not self._applying.is_idle and self.backlog > BACKLOG_ENTRIES_MAX
+                not self._applying.is_idle and self.unapplied_entry_count > BACKLOG_ENTRIES_MAX
             ):
                 steady = None
             if steady is not None and steady.receive(message):
@@ -697,14 +708,14 @@ class RaftDriver:
                 # another snapshot later.
                 continue
             if self._inbox.put(message):
-                self.peers.arrived(message)
+                self.peers.record_queued_message(message)
             self._wake()
 
     async def wait_room(self) -> None:
         """Wait while the queue of incoming Raft messages exceeds its size limit, so that the
         transport stops reading from peers.
         """
-        await self._inbox.wait_room()
+        await self._inbox.wait_for_free_space()
 
     def report_unreachable(self, member_id: int) -> None:
         """Record that an append to this member was lost, so that the core probes the member
@@ -718,7 +729,7 @@ class RaftDriver:
         is ignored, because only the member's acknowledgement proves that the snapshot arrived.
         """
         if not ok:
-            self._sent_snapshots.lost(member_id)
+            self._sent_snapshots.mark_snapshot_lost(member_id)
             self._wake()
 
     def removed_by_peer(self, member_id: int) -> None:
@@ -727,13 +738,13 @@ class RaftDriver:
 
     # --- proposing ---
 
-    def propose_steady(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
+    def propose_on_fast_path(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
         """Propose a small Raft entry on the fast (steady) path. Return None, with nothing changed,
         if the caller must use `propose` instead.
         """
         return None if self._steady is None else self._steady.propose(data, settled)
 
-    def propose_now(
+    def propose_without_waiting(
         self, data: bytes, checksum: int | None = None, *, settled: ProposalCallback | None = None
     ) -> Proposal:
         """Append an entry as leader.
@@ -765,7 +776,9 @@ class RaftDriver:
     async def propose(
         self, data: bytes, *, checksum: int | None = None, settled: ProposalCallback | None = None
     ) -> Proposal:
-        """Append an entry like `propose_now`, but wait instead of raising ProposalDroppedError."""
+        """Append an entry like `propose_without_waiting`, but wait instead of raising
+        ProposalDroppedError.
+        """
         if self._proposals:
             await trio.lowlevel.checkpoint()
         else:
@@ -773,7 +786,7 @@ class RaftDriver:
         while True:
             self.check_leader()
             if self._fits_uncommitted_limit(len(data)) and not self._raw.lead_transferee:
-                return self.propose_now(data, checksum, settled=settled)
+                return self.propose_without_waiting(data, checksum, settled=settled)
             await self._round_done.wait()
 
     def _fits_uncommitted_limit(self, size: int) -> bool:
@@ -803,7 +816,7 @@ class RaftDriver:
         self._raw.transfer_leader(member_id)
         self._wake()
 
-    async def progressed(self) -> None:
+    async def wait_for_raft_progress(self) -> None:
         """Wait until the role, term, leader or applied index changes."""
         await self._progressed.wait()
 
@@ -811,7 +824,7 @@ class RaftDriver:
         """Make the log check for free disk space."""
         self._append.recheck_disk_space()
 
-    async def next_round(self) -> None:
+    async def wait_for_next_iteration(self) -> None:
         """Wait until the Raft driver's loop has processed its inputs once more."""
         await self._round_done.wait()
 
@@ -828,7 +841,7 @@ class RaftDriver:
         return self._applied
 
     @property
-    def backlog(self) -> int:
+    def unapplied_entry_count(self) -> int:
         """The number of committed entries in this node's Raft log that are not applied yet."""
         return self._raw.committed - self._applied
 
@@ -852,9 +865,9 @@ class RaftDriver:
         return self._raw.uncommitted_size
 
     @property
-    def writing_seconds(self) -> float:
+    def running_write_seconds(self) -> float:
         """For how many seconds the current log write has been running; 0 if there is none."""
-        return self._append.writing_seconds
+        return self._append.running_write_seconds
 
     @property
     def write_seconds(self) -> float:
@@ -905,7 +918,7 @@ class RaftDriver:
         )
 
     @property
-    def is_behind_members(self) -> bool:
+    def is_behind_known_membership(self) -> bool:
         """Whether this node has not yet applied the Raft log up to the membership that it received
         when it joined the cluster.
 

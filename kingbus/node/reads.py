@@ -26,7 +26,7 @@ class _PendingRead:
     index: int = 0
 
 
-class Reads:
+class ReadIndexRequests:
     """Tracks the read index requests in progress.
 
     `progressed` signals that there may be a new leader. `wake` makes the driver process the core's
@@ -53,7 +53,7 @@ class Reads:
         # new request.
         self._number = random.getrandbits(63)
 
-    def answered(self, state: ReadState) -> None:
+    def complete_read_request(self, state: ReadState) -> None:
         """Pass the leader's confirmed commit index to the linearizable read that asked for it, if
         that read still waits.
         """

@@ -32,13 +32,13 @@ class SentSnapshots:
         """Record that a snapshot at `index` was handed to the transport."""
         self._sent[peer] = _SentSnapshot(index, now)
 
-    def acknowledged(self, peer: int, index: int) -> None:
+    def record_acknowledgement(self, peer: int, index: int) -> None:
         """Record that the peer acknowledged `index`, which may show that its snapshot arrived."""
         sent = self._sent.get(peer)
         if sent is not None and index >= sent.index:
             self._record_outcome(peer, ok=True)
 
-    def lost(self, peer: int) -> None:
+    def mark_snapshot_lost(self, peer: int) -> None:
         """Count the peer's snapshot as lost, because the connection broke or it was never sent."""
         if peer in self._sent:
             self._record_outcome(peer, ok=False)
@@ -54,12 +54,12 @@ class SentSnapshots:
         """The peers that have not acknowledged their snapshot yet."""
         return list(self._sent)
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Forget all snapshots, because this node no longer leads."""
         self._sent.clear()
         self._known.clear()
 
-    def take(self, now: float) -> list[tuple[int, bool]]:
+    def pop_transfer_outcomes(self, now: float) -> list[tuple[int, bool]]:
         """Return and forget the known outcomes of sent snapshots, as pairs of a peer's id and
         whether its snapshot arrived.
 

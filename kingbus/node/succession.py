@@ -22,7 +22,7 @@ the normal election timeout applies, because a majority may be missing.
 """
 
 
-class Succession:
+class EarlyElectionSchedule:
     """Schedules when this member stands for election after the leader's process has ended."""
 
     def __init__(self, member_id: int) -> None:

@@ -36,7 +36,7 @@ class CombinedWrite:
         return self.must_sync
 
 
-def gather(queue: deque[Message], saved: HardState) -> CombinedWrite:
+def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWrite:
     """Remove Raft storage requests from the queue, and combine them into one log write. `saved` is
     the term, vote and commit index that are on disk now.
 

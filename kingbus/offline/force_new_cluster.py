@@ -14,17 +14,22 @@ from pathlib import Path
 from typing import Any, TypeVar, TypeVarTuple
 
 from kingbus.errors import KingbusError
-from kingbus.node.bootstrap import check_directory_owner, forgotten, is_marked_removed
-from kingbus.node.force_new_cluster import LOG_READ_BYTES, Survivor, examine, perform
+from kingbus.node.bootstrap import check_directory_owner, emptied_directory_error, is_marked_removed
+from kingbus.node.force_new_cluster import (
+    LOG_READ_BYTES,
+    SurvivingMember,
+    convert_to_new_cluster,
+    examine,
+)
 from kingbus.relay.check import apply_entry
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring, LogEncodingSettings
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import KEY_FILE, LOST_LOG_MARKER_FILE
 from kingbus.storage.log import LogStore
-from kingbus.storage.log_keys import log_keys_of_file
+from kingbus.storage.log_keys import load_log_keys_from_file
 from kingbus.storage.snapshot_files import finish_interrupted_snapshot
 from kingbus.storage.state_store import StateStore
 
@@ -47,7 +52,7 @@ class ExaminedMember:
 
     name: str
     summary: dict[str, Any]
-    force: "partial[int]"
+    create_new_cluster: "partial[int]"
     """A function that creates the new cluster and returns its id. It blocks."""
 
 
@@ -59,14 +64,14 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
     used. Raises CannotForceClusterError, MemberRemovedError, RestartError, SecretError and the
     errors of storage.
     """
-    keys = log_keys_of_file(data_dir, key_file)
+    keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
         identity = directory.identity
         if identity is None or not directory.has_log:
             raise CannotForceClusterError(f"{data_dir} holds no member with a log")
         check_directory_owner(identity.name, identity, is_removed=is_marked_removed(directory))
         if (data_dir / LOST_LOG_MARKER_FILE).exists():
-            raise forgotten(identity.name, "the log", took_part_again=True)
+            raise emptied_directory_error(identity.name, "the log", took_part_again=True)
         database = StateStore.open(directory.state_path)
         try:
             if database.installing() is not None:
@@ -78,7 +83,7 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
                 form = log.form()
             finally:
                 log.close()
-            if survivor.is_alone and not survivor.unfinished:
+            if survivor.is_alone and not survivor.has_interrupted_attempt:
                 raise CannotForceClusterError(
                     f"{identity.name} is already the only member of its cluster: start it "
                     "normally, since no new cluster is needed"
@@ -86,7 +91,9 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
             yield ExaminedMember(
                 name=identity.name,
                 summary=summary,
-                force=partial(_force_new_cluster, directory, database, survivor, keys, form),
+                create_new_cluster=partial(
+                    _force_new_cluster, directory, database, survivor, keys, form
+                ),
             )
         finally:
             database.close()
@@ -94,7 +101,7 @@ def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[
 
 def _open_log(
     directory: DataDirectory,
-    identity: Identity,
+    identity: NodeIdentity,
     keys: Keyring,
     form: LogEncodingSettings = PLAIN_LOG_ENCODING,
 ) -> LogStore:
@@ -120,7 +127,7 @@ def _open_log(
 
 
 def _finish_snapshot_install(
-    directory: DataDirectory, identity: Identity, database: StateStore, keys: Keyring
+    directory: DataDirectory, identity: NodeIdentity, database: StateStore, keys: Keyring
 ) -> None:
     log = _open_log(directory, identity, keys)
     try:
@@ -130,9 +137,9 @@ def _finish_snapshot_install(
 
 
 def _summarize_member_data(
-    survivor: Survivor, directory: DataDirectory, database: StateStore, log: LogStore
+    survivor: SurvivingMember, directory: DataDirectory, database: StateStore, log: LogStore
 ) -> dict[str, Any]:
-    relays = Relays.load(database=database, log=log, runner=_refuse_thread_call)
+    relays = RelayStateMachine.load(database=database, log=log, runner=_refuse_thread_call)
     state = relays.state
     applied_set = str(state.executed)
     _apply_remaining_entries(state, log)
@@ -154,7 +161,7 @@ def _summarize_member_data(
             if (directory.path / KEY_FILE).exists()
             else "not in the data directory"
         )
-    if survivor.unfinished:
+    if survivor.has_interrupted_attempt:
         summary["unfinished"] = "this completes an interrupted recovery"
     return summary
 
@@ -172,13 +179,13 @@ def _apply_remaining_entries(state: RelayState, log: LogStore) -> None:
 def _force_new_cluster(
     directory: DataDirectory,
     database: StateStore,
-    survivor: Survivor,
+    survivor: SurvivingMember,
     keys: Keyring,
     form: LogEncodingSettings,
 ) -> int:
     log = _open_log(directory, survivor.identity, keys, form)
     try:
-        perform(
+        convert_to_new_cluster(
             survivor, directory, database, log, cluster_id=_draw_new_cluster_id(survivor.identity)
         )
     finally:
@@ -188,7 +195,7 @@ def _force_new_cluster(
     return identity.cluster_id
 
 
-def _draw_new_cluster_id(identity: Identity) -> int:
+def _draw_new_cluster_id(identity: NodeIdentity) -> int:
     """Draw a random cluster id, so that clusters forced from different members differ."""
     used = {0, identity.cluster_id, *identity.former_ids}
     while (found := int.from_bytes(os.urandom(8), "big")) in used:

@@ -18,7 +18,7 @@ from kingbus.storage.at_rest import Keyring
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
-from kingbus.storage.log_keys import log_keys_of_file
+from kingbus.storage.log_keys import load_log_keys_from_file
 from kingbus.storage.repair import repair_log
 from kingbus.storage.snapshot_files import can_rebuild_database
 from kingbus.storage.state_store import StateStore
@@ -40,7 +40,7 @@ def repair_directory(
     repair may be repeated at any time. Raises RepairRefusedError, AdminApiError, SecretError and
     the errors of storage.
     """
-    keys = log_keys_of_file(data_dir, key_file)
+    keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
         if directory.identity is None:
             raise RepairRefusedError(f"{data_dir} holds no member")

@@ -19,41 +19,41 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.restore_plan import (
     LOG_SIZE_OVERHEAD_FACTOR,
-    Plan,
     RestoreError,
+    RestorePlan,
     plan_restore,
     reload_file_description,
 )
 from kingbus.archive.restored_log import RestoredLog
 from kingbus.config import Config
 from kingbus.daemon.startup.archive import open_store
-from kingbus.daemon.startup.options import Options
+from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.start import open_log
 from kingbus.daemon.trial import record_restore_origin
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import Cluster
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.retention import compute_database_budget, limit_segment_size
-from kingbus.storage.directory import DataDirectory, Identity, check_empty_for_restore
+from kingbus.storage.directory import DataDirectory, NodeIdentity, check_empty_for_restore
 from kingbus.storage.state_store import StateStore
 
 
 @dataclass(slots=True, kw_only=True)
 class PlannedRestore:
-    """A planned restore of a data directory from the binlog archive. Iterating over `steps`
+    """A planned restore of a data directory from the binlog archive. Iterating over `write_steps`
     performs the restore, and yields the size in bytes of each written part.
 
-    `newest` is the last binlog file. It comes from the plan, and is updated to the file that was
-    really restored once the restore ends.
+    `newest_binlog_file` is the last binlog file. It comes from the plan, and is updated to the file
+    that was really restored once the restore ends.
     """
 
-    plan: Plan
-    newest: ArchivedFile
-    steps: Iterator[int] = field(default_factory=lambda: iter(()))
+    plan: RestorePlan
+    newest_binlog_file: ArchivedFile
+    write_steps: Iterator[int] = field(default_factory=lambda: iter(()))
 
 
 def prepare_restore(
-    options: Options,
+    options: NodeOptions,
     *,
     first: str = "",
     last: str = "",
@@ -72,7 +72,7 @@ def prepare_restore(
     check_empty_for_restore(config.data_dir)
     store = open_store(options)
     catalogue = Catalogue(store)
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     plan = plan_restore(
         catalogue,
         room=_log_capacity_bytes(config),
@@ -81,8 +81,10 @@ def prepare_restore(
         **({"mode": config.source.mode} if config.source is not None else {}),
     )
     _check_free_disk_space(config.data_dir, plan)
-    found = PlannedRestore(plan=plan, newest=plan.files[-1])
-    found.steps = _write_restored_directory(config, found, catalogue, report, takes_over=takes_over)
+    found = PlannedRestore(plan=plan, newest_binlog_file=plan.files_to_restore[-1])
+    found.write_steps = _write_restored_directory(
+        config, found, catalogue, report, takes_over=takes_over
+    )
     return found
 
 
@@ -98,9 +100,9 @@ def _log_capacity_bytes(config: Config) -> int:
     )
 
 
-def _check_free_disk_space(data_dir: Path, plan: Plan) -> None:
+def _check_free_disk_space(data_dir: Path, plan: RestorePlan) -> None:
     there = next(each for each in (data_dir, *data_dir.absolute().parents) if each.exists())
-    free, needed = shutil.disk_usage(there).free, int(plan.bytes * LOG_SIZE_OVERHEAD_FACTOR)
+    free, needed = shutil.disk_usage(there).free, int(plan.total_bytes * LOG_SIZE_OVERHEAD_FACTOR)
     if free < needed:
         raise RestoreError(
             f"{data_dir} has {format_size(free)} free, and {format_size(needed)} is needed",
@@ -118,7 +120,7 @@ def _write_restored_directory(
     takes_over: bool,
 ) -> Iterator[int]:
     plan = found.plan
-    cluster, identity = _create_single_member_cluster(config, plan.index)
+    cluster, identity = _create_single_member_cluster(config, plan.snapshot_raft_index)
     key_file = config.cluster_key_file
     secret = ClusterSecret.load(key_file) if key_file is not None else None
     with DataDirectory.open_for_restore(config.data_dir) as directory:
@@ -131,12 +133,12 @@ def _write_restored_directory(
                 restored = RestoredLog(
                     plan, cluster, directory=directory, database=database, log=log
                 )
-                yield from restored.write(
+                yield from restored.restore_files(
                     catalogue.store,
                     renewed=partial(reload_file_description, catalogue),
                     report=report,
                 )
-                found.newest = restored.newest
+                found.newest_binlog_file = restored.newest
             finally:
                 log.close()
         finally:
@@ -145,20 +147,20 @@ def _write_restored_directory(
         directory.finish_restore(identity)
 
 
-def _create_single_member_cluster(config: Config, index: int) -> tuple[Cluster, Identity]:
+def _create_single_member_cluster(config: Config, index: int) -> tuple[Cluster, NodeIdentity]:
     """Create the membership and identity of a cluster that has only this member.
 
     The cluster gets a new id, so that old members do not take it for their cluster. The former id
     is kept as `origin_id`, because without a random identity in the log, the server id and UUID
     that replicas and the source know are derived from it.
     """
-    former = Cluster.initial(config.cluster)
+    former = Cluster.initial(config.initial_members)
     member = former.named(config.name)
     if member is None:
         raise RestoreError(f"initial-cluster does not name this member, {config.name}")
     cluster_id = int.from_bytes(os.urandom(8), "big") or 1
     cluster = replace(former, cluster_id=cluster_id, index=index, members=(member,))
-    identity = Identity(
+    identity = NodeIdentity(
         name=config.name,
         member_id=member.id,
         cluster_id=cluster_id,

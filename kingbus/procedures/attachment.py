@@ -27,7 +27,7 @@ def nodes_by_preference(sources: ReplicaSourcesData) -> list[SourceNodeData]:
     )
 
 
-def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
+def choose_next_relay_node(sources: ReplicaSourcesData, address: str) -> Address | None:
     """Choose another live node for a replica that cannot reach the node at `address`.
 
     Repeated calls go through all nodes in address order. Returns None if no other node is live, or
@@ -40,7 +40,7 @@ def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
     return Address.parse(min(live, key=lambda each: (each < address, each))) if live else None
 
 
-def move_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
+def change_node_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
     """Build the statements that stop a replication channel, point it at `node`, and start it again.
 
     They are meant for a channel that has no failover source list. The channel must use GTIDs.
@@ -49,13 +49,13 @@ def move_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str,
     thread = "" if dialect.is_mariadb else "IO_THREAD"
     place = f"TO MASTER_HOST={quoted(node.host)}, MASTER_PORT={node.port}"
     return (
-        dialect.statement_for_channel(dialect.stop, channel, thread),
+        dialect.statement_for_channel(dialect.stop_replica_statement, channel, thread),
         dialect.statement_for_channel("CHANGE MASTER", channel, place),
         dialect.statement_for_channel(dialect.start, channel, thread),
     )
 
 
-def attaching(
+def attach_replica_statements(
     sources: ReplicaSourcesData,
     node: Address,
     dialect: Dialect,
@@ -78,7 +78,10 @@ def attaching(
     start, settings = dialect.start, []
     if net_timeout is not None:
         settings = [
-            f"SET {dialect.most_persistent_set_scope} {dialect.net_timeout} = {net_timeout}"
+            (
+                f"SET {dialect.most_persistent_set_scope} "
+                f"{dialect.net_timeout_variable} = {net_timeout}"
+            )
         ]
         attach += f", {dialect.source_option_prefix}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if dialect.is_mariadb and sources.get("primary_ids"):
@@ -87,10 +90,15 @@ def attaching(
         attach, start = (dialect.for_channel(each, channel) for each in (attach, start))
     if not moves:
         return [*settings, attach, start]
-    return [*settings, attach, listing(channel or "", sources["group_name"], node), start]
+    return [
+        *settings,
+        attach,
+        add_managed_source_statement(channel or "", sources["group_name"], node),
+        start,
+    ]
 
 
-def listing(
+def add_managed_source_statement(
     channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = FAILOVER_WEIGHTS
 ) -> str:
     """Build the statement that makes a replication channel discover all nodes of the relay through

@@ -29,7 +29,7 @@ def list_user_tables(server: Server) -> dict[Table, str]:
     return {Table(schema, name): engine or "" for schema, name, engine in rows}
 
 
-def suspects(copy: Server, source: Server) -> dict[Table, object]:
+def find_possibly_missing_tables(copy: Server, source: Server) -> dict[Table, object]:
     """Find the tables that are missing or empty in the copy but not at the source, and map each to
     its first row at the source.
     """
@@ -48,8 +48,9 @@ def find_tables_still_missing(
     """Check again the tables in `found`, which appeared to be missing or empty on the server
     `copy`, and return the tables that still are.
 
-    Call this after `copy` has applied all transactions that the source had when `suspects` produced
-    `found`, so that replication lag cannot explain the difference.
+    Call this after `copy` has applied all transactions that the source had when
+    `find_possibly_missing_tables` produced `found`, so that replication lag cannot explain the
+    difference.
     """
     lacking = []
     for table, row in found.items():

@@ -8,14 +8,14 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import Member, should_retry
+from kingbus.procedures.member import ClusterConnection, should_retry
 
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5
 """The longest pause between polls. The pause grows as a wait goes on."""
 FIRST_REPORT_DELAY_SECONDS: Final = 0.5
 """A wait is reported to the operator only once it has lasted this long."""
-REPORT_SECONDS: Final = 5.0
+PROGRESS_INTERVAL_SECONDS: Final = 5.0
 
 
 class DeadlinePassedError(KingbusError):
@@ -28,14 +28,14 @@ class NotReadyError(KingbusError):
     """
 
 
-class Loop:
+class PollingLoop:
     """A polling loop with an overall deadline of `seconds`. During a long wait, `report`
     periodically receives a progress line.
     """
 
     def __init__(
         self,
-        member: Member,
+        member: ClusterConnection,
         seconds: float,
         report: Callable[[str], None],
         *,
@@ -92,5 +92,5 @@ class Loop:
             raise DeadlinePassedError(why)
         if now >= self._report_at:
             self._report(f"waiting: {why}")
-            self._report_at = now + REPORT_SECONDS
+            self._report_at = now + PROGRESS_INTERVAL_SECONDS
         time.sleep(max(self._pause, min(POLL_SECONDS_MAX, (now - self._stepped_at) / 20)))

@@ -9,39 +9,44 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address, is_source
 from kingbus.servers.errors import ServerError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.source.choice.fitness import channel_connects_to
-from kingbus.state.instances import ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
 from kingbus.texts import quote_shell_word
 
 
-def entries(member: Member, channel: str) -> list[Instance]:
+def fetch_recorded_servers(member: ClusterConnection, channel: str) -> list[DatabaseInstance]:
     """List the database servers that the cluster has recorded for a channel. The list is empty if
     the node or its leader runs a version that does not record servers.
     """
     try:
-        return [Instance.of(e) for e in member.api.get_instances(channel=channel, compare=False)]
+        return [
+            DatabaseInstance.from_api_row(e)
+            for e in member.api.get_instances(channel=channel, compare=False)
+        ]
     except AdminApiError as error:
         if error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION:
             raise
         return []
 
 
-def fetch_instance_by_address(member: Member, channel: str, address: str) -> Instance:
+def fetch_instance_by_address(
+    member: ClusterConnection, channel: str, address: str
+) -> DatabaseInstance:
     """Return the cluster's record of the database server at `address`, or a blank record if the
     address is unknown.
     """
-    found = (each for each in entries(member, channel) if each.address == address)
-    return next(found, Instance(address=address))
+    found = (each for each in fetch_recorded_servers(member, channel) if each.address == address)
+    return next(found, DatabaseInstance(address=address))
 
 
-def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
+def check_not_source(status: SyncerStatusData, facts: DatabaseServerFacts) -> None:
     """Raise KingbusError if the server is the source, under any address, or is currently being
     promoted.
     """
@@ -56,7 +61,7 @@ def check_not_source(status: SyncerStatusData, facts: Facts) -> None:
         )
 
 
-def check_not_in_replication_group(facts: Facts) -> None:
+def check_not_in_replication_group(facts: DatabaseServerFacts) -> None:
     if facts.is_in_group:
         raise KingbusError(
             f"{facts.address} belongs to a group of servers that replicate among themselves, so "
@@ -65,7 +70,11 @@ def check_not_in_replication_group(facts: Facts) -> None:
 
 
 def check_new_replica_can_join(
-    member: Member, channel: str, account: Account, server: Server, facts: Facts
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    server: Server,
+    facts: DatabaseServerFacts,
 ) -> None:
     """Raise KingbusError if a new server cannot replicate alongside the recorded instances, for
     example because its server id is taken.
@@ -82,7 +91,7 @@ def check_new_replica_can_join(
         raise KingbusError(f"{address} has no GTIDs", hint=hint)
     # Require a unique server id, because a replica silently skips the events that have its own.
     ids = {status["syncer_id"]: "the relay"}
-    for entry in entries(member, channel):
+    for entry in fetch_recorded_servers(member, channel):
         if entry.address == address:
             continue
         if entry.identity == facts.uuid:
@@ -92,7 +101,10 @@ def check_new_replica_can_join(
                 hint="give a copy its own server_id and delete its auto.cnf. If the server has "
                 f"moved: kingbus instance remove {quote_shell_word(entry.address)}",
             )
-        with suppress(ServerError), closing(account.at(entry.address, seconds=3.0)) as known:
+        with (
+            suppress(ServerError),
+            closing(account.create_server_connection(entry.address, seconds=3.0)) as known,
+        ):
             ids[int(known.rows("SELECT @@GLOBAL.server_id")[0][0])] = entry.address
             links = known.replica_status() if entry.role == ROLE_SOURCE else []
             if any(channel_connects_to(link, frozenset((address, facts.uuid))) for link in links):
@@ -113,17 +125,21 @@ def check_new_replica_can_join(
         )
 
 
-def _check_source_does_not_wait(status: SyncerStatusData, server: Server, account: Account) -> None:
+def _check_source_does_not_wait(
+    status: SyncerStatusData, server: Server, account: OperatorAccount
+) -> None:
     """Raise KingbusError if `server` is a semi-sync replica that the source needs for its
     acknowledgements. Moving that replica from the source to the relay would block the source's
     commits.
     """
-    own = server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
+    own = server.show_global_values("STATUS LIKE 'Rpl_semi_sync_%_status'")
     if all(own.get(f"rpl_semi_sync_{word}_status") != "ON" for word in ("replica", "slave")):
         return
     with (
         suppress(ServerError),
-        closing(account.at(get_source_address(status), seconds=3.0)) as source,
+        closing(
+            account.create_server_connection(get_source_address(status), seconds=3.0)
+        ) as source,
     ):
         source_id, semi_sync = source.rows("SELECT @@GLOBAL.server_id")[0][0], source.semi_sync()
         is_direct = any(link.source_id == source_id for link in server.replica_status())
@@ -131,7 +147,7 @@ def _check_source_does_not_wait(status: SyncerStatusData, server: Server, accoun
             is_direct
             and semi_sync
             and semi_sync.is_enabled
-            and semi_sync.clients == semi_sync.needed
+            and semi_sync.clients == semi_sync.required_ack_count
         ):
             raise KingbusError(
                 f"commits at the source wait for {server.address} as a semi-sync replica, so "

@@ -13,19 +13,19 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance, SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.problems import LOCKOUT_RISK_CODE
-from kingbus.procedures.loop import DeadlinePassedError, Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync_trial import prove_acknowledgement, undo_after_failure
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.relay import is_commit_safety_unrecorded
 from kingbus.servers import reserved_connection
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
 from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 
 SEMI_SYNC_WAIT_SECONDS: Final = 30.0
 RELAY_LAG_SECONDS_MAX: Final = 1
@@ -53,7 +53,7 @@ def get_source_address(status: SyncerStatusData) -> str:
 
 
 def switch_on(
-    member: Member, channel: str, account: Account, report: Callable[[str], None]
+    member: ClusterConnection, channel: str, account: OperatorAccount, report: Callable[[str], None]
 ) -> list[str]:
     """Enable semi-sync at the relay and the source, and wait until the relay reports that commits
     are safe.
@@ -67,7 +67,7 @@ def switch_on(
     def attached() -> str | None:
         now, semi_sync = status(), server.semi_sync()
         if now["status"] == "running" and semi_sync is not None and semi_sync.clients:
-            if semi_sync.clients > semi_sync.needed:
+            if semi_sync.clients > semi_sync.required_ack_count:
                 # The source has more semi-sync replicas than it waits for. Other replicas could
                 # then acknowledge a commit that the relay has not received, so report that as the
                 # obstacle.
@@ -79,11 +79,12 @@ def switch_on(
                 )
                 assert shared is not None, "the other replicas are enough"
                 return f"{shared.cause} ({shared.action})"
-            if semi_sync.clients == semi_sync.needed:
+            if semi_sync.clients == semi_sync.required_ack_count:
                 is_behind = (now.get("seconds_behind_source") or 0) > RELAY_LAG_SECONDS_MAX
                 return "the relay has not caught up with the source yet" if is_behind else None
             return (
-                f"commits would wait for {semi_sync.needed} semi-sync replicas: attach more, or "
+                f"commits would wait for {semi_sync.required_ack_count} "
+                "semi-sync replicas: attach more, or "
                 f"run at the source: {semi_sync.wait_count_statement(semi_sync.clients)}"
             )
         return now["error"] or "the relay has not attached with semi-sync yet"
@@ -122,7 +123,7 @@ def switch_on(
             "enabling semi-sync needs a later version of kingbus than the leader runs",
             hint="upgrade every member first",
         )
-    with closing(account.at(get_source_address(before))) as server:
+    with closing(account.create_server_connection(get_source_address(before))) as server:
         state = look(server)
         rights.check(
             state,
@@ -149,7 +150,7 @@ def switch_on(
         wait_until(member, safe, report)
     if is_granted:
         with suppress(DeadlinePassedError):
-            Loop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
+            PollingLoop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
     _record_start_time(member, channel, state)
     report(
         f"semi-sync is on at {state.address}, and confirmed commits are safe: the relay stores "
@@ -166,7 +167,9 @@ def switch_on(
     return notes
 
 
-def _record_start_time(member: Member, channel: str, source: Facts) -> None:
+def _record_start_time(
+    member: ClusterConnection, channel: str, source: DatabaseServerFacts
+) -> None:
     """Store the start time of the source's mysqld in the cluster, so that a failover guard
     (`kingbus guard`) that starts later can tell whether the source has restarted since.
     """
@@ -177,7 +180,7 @@ def _record_start_time(member: Member, channel: str, source: Facts) -> None:
         member.api.put_instances(body, channel=channel)
 
 
-def _read_only_error(state: Facts) -> KingbusError:
+def _read_only_error(state: DatabaseServerFacts) -> KingbusError:
     opening = "; ".join(statements.make_writable_statements(state))
     return KingbusError(
         f"the source {state.address} is read-only, and confirms no commits",
@@ -222,7 +225,9 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
                 # The GRANT replicates. Without this SQL mode, it would create the account without a
                 # password on any replica that lacks the account.
                 server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
-            server.perform(reserved_connection.reserved_connection_grants(account, dialect))
+            server.execute_statements(
+                reserved_connection.reserved_connection_grants(account, dialect)
+            )
         except ServerRefusedError:
             # The relay's status keeps showing the GRANT statements, so that a user with more
             # privileges can run them.
@@ -241,18 +246,20 @@ def enable_safe_semi_sync(server: Server) -> dict[str, str]:
     if (state := look(server)).semi_sync is None:
         # Leave `super_read_only` off afterwards: setting it again would look as if an operator had
         # made the server read-only.
-        server.perform(statements.installing(state))
+        server.execute_statements(statements.install_semi_sync_statements(state))
         state = look(server)
     assert state.semi_sync is not None, "the plugin is installed"
     # The secondaries of a replication group would stop applying if they waited for a semi-sync
     # replica.
     wanted = SAFE_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
     settings = {name: wanted[name] for name in state.semi_sync.settings if name in wanted}
-    server.perform(statements.enable_semi_sync_statements(state, settings))
-    return {state.semi_sync.variable(n): v for n, v in (settings | {"enabled": "ON"}).items()}
+    server.execute_statements(statements.enable_semi_sync_statements(state, settings))
+    return {
+        state.semi_sync.variable_name_for(n): v for n, v in (settings | {"enabled": "ON"}).items()
+    }
 
 
-def is_source(status: SyncerStatusData, state: Facts) -> bool:
+def is_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
     """Return whether the server is the relay's source, judged by its address or its UUID."""
     retired = {old["server_uuid"] for old in status.get("retired", ())}
     is_pulled = (status.get("source_uuid") or "").lower() == state.uuid
@@ -260,10 +267,10 @@ def is_source(status: SyncerStatusData, state: Facts) -> bool:
 
 
 def wait_until(
-    member: Member, turn: Callable[[], str | None], report: Callable[[str], None]
+    member: ClusterConnection, turn: Callable[[], str | None], report: Callable[[str], None]
 ) -> None:
     try:
-        Loop(member, SEMI_SYNC_WAIT_SECONDS, report, quiet=5.0).run(turn)
+        PollingLoop(member, SEMI_SYNC_WAIT_SECONDS, report, quiet=5.0).run(turn)
     except DeadlinePassedError as error:
         raise KingbusError(
             f"the time is over for waiting until the semi-sync change takes effect: {error}",

@@ -16,20 +16,20 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import SyncerStatusData, UnsafeCommits
 from kingbus.errors import KingbusError
 from kingbus.procedures.loop import POLL_SECONDS
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address, is_source, wait_until
 from kingbus.procedures.shared import exit_notice, rights, statements
-from kingbus.procedures.shared.next_source import CONFLICT
+from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.old_source import (
     OldSource,
     kill_committing_sessions,
     run_in_daemon_thread,
 )
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.semi_sync import DISABLED_BY_OPERATOR_BIT
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.state.choice import select_gtids_written_by
 
 STUCK_COMMIT_SECONDS: Final = 1.0
@@ -58,7 +58,11 @@ class _RelayNotUpdatedError(KingbusError):
 
 
 def switch_off(
-    member: Member, channel: str, account: Account, address: str, report: Callable[[str], None]
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    address: str,
+    report: Callable[[str], None],
 ) -> list[str]:
     """Switch semi-sync off at the server at `address`, or at the relay's source if `address` is
     empty.
@@ -73,10 +77,10 @@ def switch_off(
         error.hint = f"name the source: {account.command('semi-sync', 'off', 'HOST:PORT')}"
         raise
     rejoin = account.command("rejoin", address)
-    with closing(OldSource(account.at(address), report=report)) as source:
+    with closing(OldSource(account.create_server_connection(address), report=report)) as source:
         server = source.server
         state = _log_in(server)
-        server.attempt(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
+        server.execute_ignoring_errors(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
         notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
         is_stuck = _are_commits_stuck(server)
         # No commit is blocked, so there is time to wait briefly for the relay's status, which shows
@@ -107,7 +111,7 @@ def switch_off(
         except KingbusError as error:
             return [*notes, _relay_not_updated_note(error)]
         if _is_former_source(status, state):
-            source.shut()
+            source.force_read_only()
             why = f"{address} was replaced, so nobody gets what it has confirmed just now"
             raise KingbusError(why, hint=rejoin)
     if status["semi_sync"] and is_source(status, state):
@@ -126,7 +130,7 @@ def _replaced_source_error(address: str, rejoin: str) -> KingbusError:
     return KingbusError(why, hint=rejoin)
 
 
-def _check_server_is_not_replica(server: Server, state: Facts) -> None:
+def _check_server_is_not_replica(server: Server, state: DatabaseServerFacts) -> None:
     """Refuse a read-only server that replicates. A source is read-only too after a restart."""
     links = []
     if state.guards:
@@ -145,7 +149,7 @@ def _check_server_is_not_replica(server: Server, state: Facts) -> None:
 
 
 def _report_unsafe_commits(
-    member: Member, channel: str, status: SyncerStatusData, state: Facts
+    member: ClusterConnection, channel: str, status: SyncerStatusData, state: DatabaseServerFacts
 ) -> bool:
     """Record in the cluster that the source is about to confirm commits without waiting for the
     relay, so that no failover assumes the relay has all commits. Return False if the request
@@ -164,13 +168,13 @@ def _report_unsafe_commits(
             body, channel=channel, seconds=exit_notice.GUARD_WARNING_SECONDS
         )
     except AdminApiError as error:
-        if error.status == CONFLICT:
+        if error.status == HTTP_STATUS_CONFLICT:
             raise
         return False
     return True
 
 
-def _is_former_source(status: SyncerStatusData, state: Facts) -> bool:
+def _is_former_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
     return not is_source(status, state) and any(
         old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid
         for old in status.get("retired", ())
@@ -192,7 +196,7 @@ def _relay_not_updated_note(error: KingbusError) -> str:
     )
 
 
-def _log_in(server: Server) -> Facts:
+def _log_in(server: Server) -> DatabaseServerFacts:
     """Log in and read the server's state, retrying while the server has no free connection.
 
     Retrying helps because each client that a full server rejects occupies the reserved connection
@@ -215,7 +219,7 @@ def _log_in(server: Server) -> Facts:
         time.sleep(POLL_SECONDS)
 
 
-def _disable_semi_sync(server: Server, state: Facts, *, is_stuck: bool) -> None:
+def _disable_semi_sync(server: Server, state: DatabaseServerFacts, *, is_stuck: bool) -> None:
     """Switch semi-sync off at the server, after killing the sessions of any stuck commits.
 
     A commit that begins while this function runs is confirmed to its client, like all later
@@ -229,28 +233,30 @@ def _disable_semi_sync(server: Server, state: Facts, *, is_stuck: bool) -> None:
             _check_kill_privileges(server, state)
             kill_committing_sessions(server)
         if state.semi_sync is not None and state.dialect.version < (8, 0):
-            marker = state.semi_sync.marker
+            marker = state.semi_sync.trace_level_variable_name
             server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {DISABLED_BY_OPERATOR_BIT}")
-        server.perform(statements.disable_semi_sync_statements(state))
+        server.execute_statements(statements.disable_semi_sync_statements(state))
     except ServerRefusedError:
         # Check the grants, so that the error names the privileges that the user lacks.
         with suppress(ServerLostError):
-            server.require(needs + (rights.KILL_SESSIONS_PRIVILEGES if is_stuck else ()))
+            server.require_privileges(needs + (rights.KILL_SESSIONS_PRIVILEGES if is_stuck else ()))
         raise
 
 
-def _check_kill_privileges(server: Server, state: Facts) -> None:
+def _check_kill_privileges(server: Server, state: DatabaseServerFacts) -> None:
     """Check that the user may switch semi-sync and see all sessions, by running harmless
     statements. SHOW GRANTS is avoided because it may hang.
     """
     assert state.semi_sync is not None, "commits wait for it"
-    timeout = state.semi_sync.variable("timeout")
-    server.perform([f"SET GLOBAL {timeout} = @@GLOBAL.{timeout}", "SHOW ENGINE INNODB STATUS"])
+    timeout = state.semi_sync.variable_name_for("timeout")
+    server.execute_statements(
+        [f"SET GLOBAL {timeout} = @@GLOBAL.{timeout}", "SHOW ENGINE INNODB STATUS"]
+    )
 
 
-def _follow_up_notes(state: Facts) -> Iterator[str]:
+def _follow_up_notes(state: DatabaseServerFacts) -> Iterator[str]:
     if state.semi_sync is not None:
-        enabled = state.semi_sync.variable("enabled")
+        enabled = state.semi_sync.variable_name_for("enabled")
         if state.configures_semi_sync:
             yield (
                 f"{enabled} = OFF stays persisted, to override the server's configuration file. "
@@ -276,13 +282,13 @@ def _are_commits_stuck(server: Server) -> bool:
     return now is not None and bool(now.waiting) and now.acknowledged == before.acknowledged
 
 
-def _stop_acknowledging(member: Member, channel: str) -> str | None:
+def _stop_acknowledging(member: ClusterConnection, channel: str) -> str | None:
     try:
         member.api.patch_binlog_syncer_config(
             {"semi_sync": False}, channel=channel, seconds=RESPONSE_TIMEOUT_SECONDS
         )
     except AdminApiError as error:
-        if error.status != CONFLICT:
+        if error.status != HTTP_STATUS_CONFLICT:
             raise _RelayNotUpdatedError(str(error)) from error
         return "the relay has not seen yet that semi-sync is off"
     return None

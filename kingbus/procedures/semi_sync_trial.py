@@ -13,7 +13,7 @@ from typing import Final
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import statements
 from kingbus.servers.errors import ServerLostError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import PrivilegeNeed
 from kingbus.servers.semi_sync import CONNECT_DIRECTLY_ADVICE, SemiSync
@@ -70,17 +70,17 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     if before.is_enabled and not before.is_waiting:
         # Require the privilege for a test commit, because only a commit that times out can return
         # the source to asynchronous mode.
-        state.require(_TEST_COMMIT_PRIVILEGES)
+        state.require_privileges(_TEST_COMMIT_PRIVILEGES)
     if not (before.is_enabled and before.is_waiting):
         trial, back = _trial_statements(state, before)
-        undo_after_failure(undo, lambda: server.perform(back), "the source", report)
-        server.perform(trial)
+        undo_after_failure(undo, lambda: server.execute_statements(back), "the source", report)
+        server.execute_statements(trial)
     first = now = server.semi_sync() or before
     may_commit = state.grants.satisfies_needs(_TEST_COMMIT_PRIVILEGES, state.dialect)
     give_up_at = time.monotonic() + ACK_TEST_DURATION_SECONDS
     while time.monotonic() < give_up_at:
         if may_commit and now.is_waiting and not now.waiting:
-            with closing(server.twin()) as committer, suppress(ServerLostError):
+            with closing(server.create_second_connection()) as committer, suppress(ServerLostError):
                 committer.ask(_HARMLESS_LOGGED_STATEMENT, seconds=ACK_TEST_DURATION_SECONDS)
         else:
             time.sleep(POLL_INTERVAL_SECONDS)
@@ -89,7 +89,7 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
             return
         time.sleep(POLL_INTERVAL_SECONDS)
     if now.is_waiting and not now.waiting and now.unacknowledged == first.unacknowledged:
-        state.require(_TEST_COMMIT_PRIVILEGES)
+        state.require_privileges(_TEST_COMMIT_PRIVILEGES)
         raise KingbusError(
             f"no commit has waited at {state.address}, so the acknowledgements could not be tested",
             hint="repeat this while an application writes",
@@ -101,13 +101,13 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
     )
 
 
-def _trial_statements(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
+def _trial_statements(state: DatabaseServerFacts, before: SemiSync) -> tuple[list[str], list[str]]:
     """Return two lists of SQL statements. The first enables semi-sync at the source with a short
     timeout, to test whether the relay's acknowledgements arrive. The second restores the settings
     `before`.
     """
     timeout, off = (
-        f"SET GLOBAL {before.variable('timeout')} =",
+        f"SET GLOBAL {before.variable_name_for('timeout')} =",
         statements.set_semi_sync_statement(before, "OFF"),
     )
     trial = [

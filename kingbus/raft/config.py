@@ -123,7 +123,7 @@ class RaftConfig:
         that are 0.
         """
         problems = [
-            ConfigProblem(key=f"raft.{key}", message=message, got=getattr(self, key))
+            ConfigProblem(key=f"raft.{key}", message=message, invalid_value=getattr(self, key))
             for key, message, wrong in (
                 (
                     "id",

@@ -4,9 +4,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.inputs.addresses import Address
-from kingbus.servers.dialect import HOST, PASSWORD, USER, Dialect, quoted
+from kingbus.servers.dialect import (
+    HOST_PLACEHOLDER,
+    PASSWORD_PLACEHOLDER,
+    USER_PLACEHOLDER,
+    Dialect,
+    quoted,
+)
 
 _APPEND_GTID_PURGED_VERSION: Final = (8, 0)
 
@@ -28,14 +34,17 @@ def by_hand(
     parallel workers can stop before a transaction but not after one. With `tells_start`, the
     statements first give the server its backup's GTID set, which it may not know.
     """
-    host, port = (node.host, node.port) if node is not None else (HOST, 3306)
-    attach = dialect.attach(host, port, USER, PASSWORD)
+    host, port = (node.host, node.port) if node is not None else (HOST_PLACEHOLDER, 3306)
+    attach = dialect.attach(host, port, USER_PLACEHOLDER, PASSWORD_PLACEHOLDER)
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
         found = _manual_mariadb_statements(dialect, start, end, stops, attach)
         # Reset MariaDB's binary log first, because in GTID strict mode the GTIDs from loading a
         # dump would collide with the GTIDs that follow.
-        forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
+        forget = (
+            "EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, "
+            f"{quoted(dialect.reset_binary_logs_statement)}, 'DO 0')"
+        )
         return [forget, *found] if tells_start and found else found
     needed = end.subtract(start)
     statements = _set_purged_statements(dialect, start) if tells_start and needed else []
@@ -53,8 +62,8 @@ def by_hand(
         attach,
         f"{dialect.start} UNTIL {until}",
         f"SELECT WAIT_FOR_EXECUTED_GTID_SET({quoted(str(end))})",
-        dialect.stop,
-        dialect.detach,
+        dialect.stop_replica_statement,
+        dialect.reset_replica_all_statement,
     ]
 
 
@@ -65,7 +74,7 @@ def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
     extended, so the server's GTID state is reset first.
     """
     if dialect.version < _APPEND_GTID_PURGED_VERSION:
-        return [dialect.forget, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
+        return [dialect.reset_binary_logs_statement, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
     lacked = f"GTID_SUBTRACT({quoted(str(start))}, @@GLOBAL.gtid_executed)"
     return [f"SET GLOBAL gtid_purged=CONCAT('+', {lacked})"]
 
@@ -83,16 +92,20 @@ def _manual_mariadb_statements(
     for before, gtid in stops:
         statements += _replicate_until_statements(dialect, before)
         statements.append(f"SET GLOBAL gtid_slave_pos={_quoted_gtid_position(before.union(gtid))}")
-    return [*statements, *_replicate_until_statements(dialect, end), dialect.detach]
+    return [
+        *statements,
+        *_replicate_until_statements(dialect, end),
+        dialect.reset_replica_all_statement,
+    ]
 
 
 def _quoted_gtid_position(gtids: GtidSet) -> str:
-    return quoted(str(Position.of(gtids)))
+    return quoted(str(MariadbGtidPosition.from_gtid_set(gtids)))
 
 
 def _replicate_until_statements(dialect: Dialect, end: GtidSet) -> list[str]:
     return [
         f"{dialect.start} UNTIL master_gtid_pos={_quoted_gtid_position(end)}",
         f"SELECT MASTER_GTID_WAIT({_quoted_gtid_position(end)})",
-        dialect.stop,
+        dialect.stop_replica_statement,
     ]

@@ -10,8 +10,13 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kingbus.rows.layout import column_value_size
-from kingbus.rows.row_counts import Images, RawValuesByColumn, RowImageLayout, TableRows
-from kingbus.statements.alterations import Alteration, ColumnChange
+from kingbus.rows.row_counts import (
+    RawValuesByColumn,
+    RowImageHashes,
+    RowImageLayout,
+    TableRowCounter,
+)
+from kingbus.statements.alterations import ColumnChange, DdlTableEffects
 
 _COLUMN_ORDERS_MAX: Final = 20_000
 _WIDENABLE_TYPE_GROUPS: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
@@ -35,16 +40,16 @@ class MemoryBudget:
     rows: int
     bytes: int = 32 << 20
 
-    def take(self, rows: int) -> bool:
+    def try_reserve_rows(self, rows: int) -> bool:
         fits = rows <= self.rows
         self.rows -= rows if fits else 0
         return fits
 
 
-class Event(NamedTuple):
-    table: TableRows
+class DecodedRowEvent(NamedTuple):
+    table: TableRowCounter
     data: bytes
-    images: Images
+    images: RowImageHashes
 
 
 @dataclass(slots=True)
@@ -54,20 +59,22 @@ class _RowsOfOneDefinition:
     recognized.
     """
 
-    table: TableRows
-    form: RowImageLayout
-    hashes: set[int] = field(default_factory=set)
+    table: TableRowCounter
+    column_layout: RowImageLayout
+    row_hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
     """The row events, each with the indexes of its tracked rows. The value is None if keeping the
     events would exceed the memory limit.
     """
-    changes: list[ColumnChange] | None = None
+    later_column_changes: list[ColumnChange] | None = None
     """The columns that ALTER TABLE statements have added, dropped or modified since these rows were
     written to the binlog, or None if the table has not been altered since.
     """
     is_converted: bool = False
     """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
-    views: dict[RowImageLayout, dict[_ComparedColumns, set[int]]] = field(default_factory=dict)
+    hashes_by_later_layout: dict[RowImageLayout, dict[_ComparedColumns, set[int]]] = field(
+        default_factory=dict
+    )
     """For each column layout that the table had after later ALTER TABLE statements, the hashes of
     the tracked rows over the columns that this layout still has.
     """
@@ -86,29 +93,35 @@ class ChangedRows:
     def __bool__(self) -> bool:
         return bool(self._generations)
 
-    def alter(self, alteration: Alteration) -> None:
+    def alter(self, alteration: DdlTableEffects) -> None:
         """Record an ALTER TABLE. Every ALTER TABLE counts, because even an index may add a hidden
         column.
         """
         for each in self._generations:
-            each.changes = [*(each.changes or ()), *alteration.columns]
-            each.is_converted |= alteration.converts
-            self._room.rows += sum(len(it) for view in each.views.values() for it in view.values())
-            each.views.clear()
+            each.later_column_changes = [*(each.later_column_changes or ()), *alteration.columns]
+            each.is_converted |= alteration.converts_charset
+            self._room.rows += sum(
+                len(it) for view in each.hashes_by_later_layout.values() for it in view.values()
+            )
+            each.hashes_by_later_layout.clear()
 
-    def add(self, event: Event, places: Sequence[int]) -> bool:
+    def add(self, event: DecodedRowEvent, places: Sequence[int]) -> bool:
         """Start tracking the event's rows at the indexes `places`, with the values that the event
         gave them.
 
         Return False if those values are unknown, or if the memory limit has been reached.
         """
         images = event.images
-        if images.afterwards is None or not self._room.take(len(places)):
+        if images.hashes_after_change is None or not self._room.try_reserve_rows(len(places)):
             return False
-        alike = (it for it in self._generations if it.changes is None and it.form == images.form)
+        alike = (
+            it
+            for it in self._generations
+            if it.later_column_changes is None and it.column_layout == images.image_layout
+        )
         if (last := next(alike, None)) is None:
-            self._generations.append(last := _RowsOfOneDefinition(event.table, images.form))
-        last.hashes.update(images.afterwards[at] for at in places)
+            self._generations.append(last := _RowsOfOneDefinition(event.table, images.image_layout))
+        last.row_hashes.update(images.hashes_after_change[at] for at in places)
         self._room.bytes -= len(event.data)
         if last.events is None or self._room.bytes < 0:
             last.events = None
@@ -116,21 +129,21 @@ class ChangedRows:
             last.events.append((event.data, places))
         return True
 
-    def found_by(self, event: Event) -> set[int] | None:
+    def find_tracked_rows_in_event(self, event: DecodedRowEvent) -> set[int] | None:
         """Return the hashes of those rows in a later event that are tracked as differing from the
         source, or None if that cannot be determined.
         """
-        found, form = set[int](), event.images.form
+        found, form = set[int](), event.images.image_layout
         for each in self._generations:
-            if not each.changes and each.form == form:
-                found |= each.hashes.intersection(event.images.found_by)
+            if not each.later_column_changes and each.column_layout == form:
+                found |= each.row_hashes.intersection(event.images.first_image_hashes)
                 continue
-            if form not in each.views:
-                each.views[form] = self._hash_shared_columns(each, event)
-            if not (view := each.views[form]):
+            if form not in each.hashes_by_later_layout:
+                each.hashes_by_later_layout[form] = self._hash_shared_columns(each, event)
+            if not (view := each.hashes_by_later_layout[form]):
                 return None
-            rows = event.table.values(event.data)
-            for image, row in zip(event.images.found_by, rows, strict=True):
+            rows = event.table.read_raw_row_values(event.data)
+            for image, row in zip(event.images.first_image_hashes, rows, strict=True):
                 if any(
                     _hash_compared_columns(row, parts) in hashes for parts, hashes in view.items()
                 ):
@@ -138,7 +151,7 @@ class ChangedRows:
         return found
 
     def _hash_shared_columns(
-        self, old: _RowsOfOneDefinition, event: Event
+        self, old: _RowsOfOneDefinition, event: DecodedRowEvent
     ) -> dict[_ComparedColumns, set[int]]:
         """Make the tracked rows in `old` comparable with a row event from after an ALTER TABLE, by
         hashing only the columns that both layouts have. Return the hashes for each possible
@@ -146,16 +159,16 @@ class ChangedRows:
 
         The result is empty if the rows cannot be recognized in the new layout.
         """
-        if old.changes is None or old.events is None:
+        if old.later_column_changes is None or old.events is None:
             return {}
-        orders = _possible_column_orders(len(old.table.types), old.changes)
+        orders = _possible_column_orders(len(old.table.types), old.later_column_changes)
         orders = {each for each in orders if len(each) == len(event.table.types)} or orders
         pairs = {pair for order in orders if (pair := _find_comparable_columns(order, old, event))}
-        if not self._room.take(len(pairs) * len(old.hashes)):
+        if not self._room.try_reserve_rows(len(pairs) * len(old.row_hashes)):
             return {}
         view: dict[_ComparedColumns, set[int]] = {}
         for data, places in old.events:
-            rows = old.table.values(data, afterwards=True)
+            rows = old.table.read_raw_row_values(data, afterwards=True)
             for then, now in pairs:
                 view.setdefault(now, set()).update(
                     _hash_compared_columns(rows[at], then) for at in places
@@ -191,13 +204,13 @@ def _possible_column_orders(width: int, changes: Sequence[ColumnChange]) -> set[
 def _column_orders_after_change(
     order: _ColumnOrder, change: ColumnChange
 ) -> Iterator[_ColumnOrder]:
-    after = change.spec.after if change.spec else None
-    if change.old and change.new and after is None:
+    after = change.new_definition.after_column if change.new_definition else None
+    if change.old_name and change.new_name and after is None:
         yield order
         return
     taken = ((column, order[:at] + order[at + 1 :]) for at, column in enumerate(order))
-    for column, rest in taken if change.old else [(_ADDED_COLUMN_INDEX, order)]:
-        if not change.new:
+    for column, rest in taken if change.old_name else [(_ADDED_COLUMN_INDEX, order)]:
+        if not change.new_name:
             yield rest
         elif after is None:
             yield (*rest, column)
@@ -207,14 +220,18 @@ def _column_orders_after_change(
 
 
 def _find_comparable_columns(
-    order: _ColumnOrder, old: _RowsOfOneDefinition, event: Event
+    order: _ColumnOrder, old: _RowsOfOneDefinition, event: DecodedRowEvent
 ) -> tuple[_ComparedColumns, _ComparedColumns] | None:
     """Return the columns by which rows from before an ALTER TABLE can be compared with rows in
     `event`: once as indexes in the old layout, and once in the new. `order` gives the assumed old
     index of each new column. Return None if the column types contradict that order.
     """
-    had, has = (int.from_bytes(form[1], "little") for form in (old.form, event.images.form))
-    modified = sum(bool(change.old and change.spec) for change in old.changes or ())
+    had, has = (
+        int.from_bytes(form[1], "little") for form in (old.column_layout, event.images.image_layout)
+    )
+    modified = sum(
+        bool(change.old_name and change.new_definition) for change in old.later_column_changes or ()
+    )
     parts = list[tuple[int, int, int | None]]()
     for place, (former, now) in enumerate(zip(order, event.table.types, strict=False)):
         if former == _ADDED_COLUMN_INDEX:

@@ -19,29 +19,29 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.changed_rows import ChangedRows, Event, MemoryBudget
+from kingbus.recovery.changed_rows import ChangedRows, DecodedRowEvent, MemoryBudget
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.rows.row_counts import TableRows
+from kingbus.rows.row_counts import TableRowCounter
 from kingbus.search.descriptions import (
     STATEMENT_TEXT_TYPES,
     TableMapCache,
     read_annotated_statement,
 )
-from kingbus.statements.alterations import Alteration, alteration_of
+from kingbus.statements.alterations import DdlTableEffects, analyze_ddl_effects
 from kingbus.statements.history import TableHistory
-from kingbus.statements.parser import Effect
-from kingbus.statements.reach import reach_of
+from kingbus.statements.parser import StatementEffect
+from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,
     DELETE,
     INSERT,
-    QUERIES,
+    QUERY_EVENT_TYPES,
     UPDATE,
     Statement,
     Table,
-    read_among,
-    statement_of,
+    parse_query_event,
+    select_tables_read_by_statement,
 )
 
 ROWS_MAX: Final = 1_000_000
@@ -51,11 +51,11 @@ depending on the skipped transactions.
 """
 _BUFFERED_BYTES_MAX: Final = 32 << 20
 
-STATEMENT: Final = "statement"
+INDIRECT_STATEMENT_KIND: Final = "statement"
 """The pseudo kind of change that is recorded for a table through which a skipped SQL statement may
 have changed other tables, by a trigger or a view.
 """
-ANY: Final = Table(ALL_TABLES, ALL_TABLES)
+ANY_TABLE: Final = Table(ALL_TABLES, ALL_TABLES)
 MANY_GTIDS_PLACEHOLDER: Final = "*"
 """A placeholder that stands for the GTIDs of the skipped transactions when there are many. The
 GTIDs would otherwise be copied into `causes` for each later transaction.
@@ -90,7 +90,7 @@ class _TableDifference:
     """How a table on the restored server differs from the same table at the source."""
 
     causes: set[str] = field(default_factory=set)
-    is_reshaped: bool = False
+    has_other_definition: bool = False
     """Whether skipped DDL makes the table's definition or name on the restored server differ from
     the source's.
     """
@@ -98,17 +98,17 @@ class _TableDifference:
     """Whether the recovery skips a TRUNCATE of this table, which restarted the table's
     AUTO_INCREMENT counter at the source.
     """
-    is_blurred: bool = False
+    has_untracked_differences: bool = False
     """Whether any row may differ, because the changed rows could not be tracked individually."""
-    is_vacated: bool = False
+    was_renamed_away: bool = False
     """Whether the differing table that had this name has since been renamed. A new table that is
     created under this name may be a copy of the renamed table, and so differ from the source's too.
     """
-    changed: ChangedRows
+    changed_rows: ChangedRows
     """The rows that differ because skipped transactions have updated or inserted them at the
     source.
     """
-    removed: ChangedRows
+    deleted_rows: ChangedRows
     """The rows that skipped transactions have deleted at the source, and that the restored server
     keeps.
     """
@@ -118,9 +118,9 @@ class DependencyTracer:
     """Finds the later transactions that depend on the transactions which a recovery skips
     (`--without`), by tracking the tables and rows that would differ from the source.
 
-    Call `begin` for each transaction, and then `take` for each of its events. A transaction that
-    concerns none of `tables` need not be passed, unless the recovery skips it. With `only`, later
-    changes of other tables are not applied, so they are never dependent.
+    Call `begin` for each transaction, and then `trace_event` for each of its events. A transaction
+    that concerns none of `tables` need not be passed, unless the recovery skips it. With `only`,
+    later changes of other tables are not applied, so they are never dependent.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
@@ -132,7 +132,7 @@ class DependencyTracer:
         self._traces: dict[Table, _TableDifference] = {}
         self._by_name: dict[Table, list[_TableDifference]] = {}
         self._known = TableMapCache()
-        self._maps: dict[int, TableRows] = {}
+        self._maps: dict[int, TableRowCounter] = {}
         self._room = MemoryBudget(ROWS_MAX)
         self._left_out = ""
         # This list holds the differing tables that the current SQL statement reads. The statement's
@@ -148,8 +148,8 @@ class DependencyTracer:
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
-        """Start tracing the next transaction, and return the `Dependency` in which `take` records
-        how it depends on skipped transactions.
+        """Start tracing the next transaction, and return the `Dependency` in which `trace_event`
+        records how it depends on skipped transactions.
 
         `left_out` is the transaction's GTID if the recovery skips it, and otherwise empty.
         """
@@ -157,18 +157,18 @@ class DependencyTracer:
         self._maps.clear()
         return self._finding
 
-    def take(self, event: bytes, *, is_whole: bool = True) -> None:
+    def trace_event(self, event: bytes, *, is_whole: bool = True) -> None:
         """Process the next event, without its checksum. For a very large event, pass only its
         beginning.
         """
         type_ = event[4]
         try:
             if type_ == EventType.TABLE_MAP:
-                self._maps[table_id(event)] = self._known.of(event)
+                self._maps[table_id(event)] = self._known.get_or_decode(event)
             elif type_ in ROW_EVENTS and (table := self._maps.get(table_id(event))) is not None:
                 self._trace_row_event(table, event, is_whole=is_whole)
-            elif type_ in QUERIES:
-                self._trace_statement(statement_of(event), is_whole=is_whole)
+            elif type_ in QUERY_EVENT_TYPES:
+                self._trace_statement(parse_query_event(event), is_whole=is_whole)
             elif type_ in STATEMENT_TEXT_TYPES:
                 self._read = self._differences_read_by(read_annotated_statement(event))
         except MalformedEventError:
@@ -177,7 +177,7 @@ class DependencyTracer:
     def record_unreadable_event(self) -> None:
         """Note an event that cannot be read, and assume that it may have done anything."""
         if self._left_out:
-            self._get_or_add_difference(ANY).is_reshaped = True
+            self._get_or_add_difference(ANY_TABLE).has_other_definition = True
         for name, trace in self._traces.items():
             self._record_dependence(Dependence.DEPENDENT, "", name, trace)
 
@@ -190,18 +190,18 @@ class DependencyTracer:
             found = self._by_name[name] = [
                 trace
                 for table, trace in self._traces.items()
-                if table.schema == ALL_TABLES or table.meets(name)
+                if table.schema == ALL_TABLES or table.may_be_same_table(name)
             ]
         return found
 
     def _get_or_add_difference(self, name: Table, causes: Iterable[str] = ()) -> _TableDifference:
         if name not in self._traces:
             self._traces[name] = _TableDifference(
-                changed=ChangedRows(self._room), removed=ChangedRows(self._room)
+                changed_rows=ChangedRows(self._room), deleted_rows=ChangedRows(self._room)
             )
             self._by_name.clear()
         trace = self._traces[name]
-        trace.is_vacated = False
+        trace.was_renamed_away = False
         trace.causes.update(filter(None, (self._left_out, *causes)))
         return trace
 
@@ -217,7 +217,7 @@ class DependencyTracer:
         finding.causes |= trace.causes
 
     def _is_table_recovered(self, name: Table) -> bool:
-        if self._only is None or name == ANY:
+        if self._only is None or name == ANY_TABLE:
             return True
         if name.name == ALL_TABLES:
             return self._only.may_match_in_database(name.schema)
@@ -226,11 +226,11 @@ class DependencyTracer:
     # The following methods check whether a row event depends on the transactions that the recovery
     # skips.
 
-    def _trace_row_event(self, table: TableRows, event: bytes, *, is_whole: bool) -> None:
+    def _trace_row_event(self, table: TableRowCounter, event: bytes, *, is_whole: bool) -> None:
         name, kind = Table(table.schema, table.name), ROW_EVENTS[event[4]]
 
-        def images() -> Event | None:
-            return Event(table, event, table.images(event)) if is_whole else None
+        def images() -> DecodedRowEvent | None:
+            return DecodedRowEvent(table, event, table.hash_event_rows(event)) if is_whole else None
 
         if self._left_out:
             self.left_out_changes[kind, name] = None
@@ -238,7 +238,11 @@ class DependencyTracer:
             return
         traces = self._differences_of_table(name)
         for trace in traces:
-            is_asked = trace.removed if kind == INSERT else trace.changed and not trace.is_blurred
+            is_asked = (
+                trace.deleted_rows
+                if kind == INSERT
+                else trace.changed_rows and not trace.has_untracked_differences
+            )
             found = self._row_event_dependence(trace, kind, images() if is_asked else None)
             self._record_dependence(found, kind, name, trace)
         for trace in self._read:
@@ -248,26 +252,28 @@ class DependencyTracer:
             if not any(trace is own for own in traces):
                 self._record_dependence(Dependence.DOUBTFUL, kind, name, trace)
 
-    def _record_skipped_rows(self, trace: _TableDifference, kind: str, event: Event | None) -> None:
-        rows = trace.removed if kind == DELETE else trace.changed
-        is_kept = event is not None and rows.add(event, range(len(event.images.found_by)))
-        trace.is_blurred |= kind != DELETE and not is_kept
+    def _record_skipped_rows(
+        self, trace: _TableDifference, kind: str, event: DecodedRowEvent | None
+    ) -> None:
+        rows = trace.deleted_rows if kind == DELETE else trace.changed_rows
+        is_kept = event is not None and rows.add(event, range(len(event.images.first_image_hashes)))
+        trace.has_untracked_differences |= kind != DELETE and not is_kept
 
     def _row_event_dependence(
-        self, trace: _TableDifference, kind: str, event: Event | None
+        self, trace: _TableDifference, kind: str, event: DecodedRowEvent | None
     ) -> Dependence:
         otherwise = Dependence.DOUBTFUL if trace.is_emptied else Dependence.NONE
-        if trace.is_reshaped:
+        if trace.has_other_definition:
             return Dependence.DEPENDENT
         if kind == INSERT:
             # Report an insert as dependent only if it re-creates a row whose deletion was skipped.
             # A different row with the same key stops replication, so only an identical row can go
             # unnoticed.
-            is_back = event is not None and trace.removed.found_by(event)
+            is_back = event is not None and trace.deleted_rows.find_tracked_rows_in_event(event)
             return Dependence.DEPENDENT if is_back else otherwise
-        found = None if event is None else trace.changed.found_by(event)
-        trace.is_blurred |= bool(trace.changed) and found is None
-        if trace.is_blurred:
+        found = None if event is None else trace.changed_rows.find_tracked_rows_in_event(event)
+        trace.has_untracked_differences |= bool(trace.changed_rows) and found is None
+        if trace.has_untracked_differences:
             return Dependence.DEPENDENT
         if event is None or not found:
             return otherwise
@@ -275,11 +281,11 @@ class DependencyTracer:
             # Track the updated rows with their new values, in order, because one event may change a
             # row twice, as INSERT ... ON DUPLICATE KEY UPDATE does.
             places = []
-            for place, after in enumerate(event.images.afterwards or ()):
-                if event.images.found_by[place] in found:
+            for place, after in enumerate(event.images.hashes_after_change or ()):
+                if event.images.first_image_hashes[place] in found:
                     found.add(after)
                     places.append(place)
-            trace.is_blurred |= not trace.changed.add(event, places)
+            trace.has_untracked_differences |= not trace.changed_rows.add(event, places)
         return Dependence.DEPENDENT
 
     # The following methods check whether an SQL statement depends on the transactions that the
@@ -287,7 +293,7 @@ class DependencyTracer:
 
     def _trace_statement(self, found: Statement, *, is_whole: bool) -> None:
         self._read = []
-        if found.effect in {Effect.NONE, Effect.ADMINISTERS}:
+        if found.effect in {StatementEffect.NONE, StatementEffect.ADMINISTERS}:
             return
         if found.is_unreadable:
             self.record_unreadable_event()
@@ -296,8 +302,8 @@ class DependencyTracer:
             for name in found.tables:
                 self._record_skipped_statement(name, found)
             return
-        if found.effect is Effect.CALLS:
-            self._call()
+        if found.effect is StatementEffect.CALLS:
+            self._trace_stored_program_call()
             return
         if found.kind == DDL and is_whole and self._follow_migration(found):
             return
@@ -309,9 +315,9 @@ class DependencyTracer:
                 self._record_dependence(
                     _statement_dependence(trace, found), found.kind, name, trace
                 )
-                trace.is_blurred |= bool(trace.changed)
+                trace.has_untracked_differences |= bool(trace.changed_rows)
             for trace in read:
-                needs = trace.is_reshaped or found.kind == DDL
+                needs = trace.has_other_definition or found.kind == DDL
                 self._record_dependence(
                     Dependence.DEPENDENT if needs else Dependence.DOUBTFUL, found.kind, name, trace
                 )
@@ -321,8 +327,8 @@ class DependencyTracer:
             for name in found.tables:
                 if self._traces.get(name) is not trace:
                     other = self._get_or_add_difference(name, trace.causes)
-                    other.is_blurred = True
-                    other.is_reshaped |= trace.is_reshaped
+                    other.has_untracked_differences = True
+                    other.has_other_definition |= trace.has_other_definition
 
     def _follow_migration(self, found: Statement) -> bool:
         """Return whether a later DDL statement is a harmless ALTER, RENAME, index or trigger
@@ -330,32 +336,44 @@ class DependencyTracer:
         tracked tables' names and columns.
         """
         names = [name for name in self._traces if found.may_change_table(name)]
-        is_migration = found.verb in {"ALTER", "RENAME"} or found.object in {"INDEX", "TRIGGER"}
-        if not (names and is_migration) or ANY in self._traces:
+        is_migration = found.verb in {"ALTER", "RENAME"} or found.object_kind in {
+            "INDEX",
+            "TRIGGER",
+        }
+        if not (names and is_migration) or ANY_TABLE in self._traces:
             return False
-        alteration = alteration_of(found)
-        numbers = any(it.spec and it.spec.is_numbered and not it.old for it in alteration.columns)
-        if alteration.doubt or alteration.reorganizes or numbers:
+        alteration = analyze_ddl_effects(found)
+        numbers = any(
+            it.new_definition and it.new_definition.is_auto_increment and not it.old_name
+            for it in alteration.columns
+        )
+        if alteration.row_change_reason or alteration.reorganizes_list_partitions or numbers:
             return False
         history, moves = TableHistory(ignores_case=True), dict[Table, Table]()
-        history.add(found)
+        history.add_ddl_statement(found)
         arrivals = [Table(new.db, new.table) for _, new in found.renames]
         for name in names:
-            if self._traces[name].is_vacated:
+            if self._traces[name].was_renamed_away:
                 continue
-            new = history.name_at(name, 0, 1)
-            if self._traces[name].is_reshaped or new is None or any(map(name.meets, arrivals)):
+            new = history.get_table_name_at(name, 0, 1)
+            if (
+                self._traces[name].has_other_definition
+                or new is None
+                or any(map(name.may_be_same_table, arrivals))
+            ):
                 # Treat the statement as more than a harmless migration, because a swapped-in table,
                 # such as that of an online schema change, brings the source's rows with it.
                 return False
-            moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
-        if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
+            moves[name] = next(filter(new.may_be_same_table, (name, *names, *arrivals)), new)
+        if any(
+            any(map(name.may_be_same_table, arrivals)) for name in set(names) - set(moves.values())
+        ):
             return False
-        if not found.is_unfinished:
+        if not found.is_uncommitted_alter:
             self._rename_traced_tables(moves, alteration)
         return True
 
-    def _rename_traced_tables(self, moves: dict[Table, Table], alteration: Alteration) -> None:
+    def _rename_traced_tables(self, moves: dict[Table, Table], alteration: DdlTableEffects) -> None:
         """Move the tracked differences to their tables' new names and columns, after a RENAME or
         ALTER TABLE that keeps all rows.
         """
@@ -363,10 +381,10 @@ class DependencyTracer:
             self.left_out_changes[kind, moves.get(name, name)] = None
         traces = {new: self._traces[name] for name, new in moves.items()}
         for name in moves.keys() - traces.keys():
-            self._get_or_add_difference(name, self._traces.pop(name).causes).is_vacated = True
+            self._get_or_add_difference(name, self._traces.pop(name).causes).was_renamed_away = True
         for trace in traces.values():
-            trace.changed.alter(alteration)
-            trace.removed.alter(alteration)
+            trace.changed_rows.alter(alteration)
+            trace.deleted_rows.alter(alteration)
         self._traces.update(traces)
         self._by_name.clear()
 
@@ -375,41 +393,41 @@ class DependencyTracer:
         Any of them may be a view or have triggers, through which the statement changed further
         tables. If the statement calls a function or cannot be analyzed, any table may be affected.
         """
-        reach = reach_of(found)
-        for name in (*(found.tables if found.kind != DDL else ()), *reach.sources):
-            self.left_out_changes[STATEMENT, name] = None
-        if not found.tables or reach.functions or reach.is_unknown or not is_whole:
-            self.left_out_changes[STATEMENT, ANY] = None
+        reach = find_referenced_objects(found)
+        for name in (*(found.tables if found.kind != DDL else ()), *reach.tables_read):
+            self.left_out_changes[INDIRECT_STATEMENT_KIND, name] = None
+        if not found.tables or reach.functions or reach.is_incomplete or not is_whole:
+            self.left_out_changes[INDIRECT_STATEMENT_KIND, ANY_TABLE] = None
 
-    def _call(self) -> None:
+    def _trace_stored_program_call(self) -> None:
         """Record a call of a stored program, which runs again and may read or write any differing
         table.
         """
         for name, trace in self._traces.items():
             self._record_dependence(_logged_write_dependence(trace, UPDATE), UPDATE, name, trace)
-            trace.is_blurred |= bool(trace.changed)
+            trace.has_untracked_differences |= bool(trace.changed_rows)
 
     def _record_skipped_statement(self, name: Table, statement: Statement) -> None:
         kind = statement.kind
         self.left_out_changes[kind, name] = None
         trace = self._get_or_add_difference(name)
-        if statement.effect is Effect.EMPTIES:
+        if statement.effect is StatementEffect.EMPTIES:
             trace.is_emptied = True
         elif kind == DDL:
-            trace.is_reshaped = True
+            trace.has_other_definition = True
         elif kind != DELETE:
-            trace.is_blurred = True
+            trace.has_untracked_differences = True
 
     def _differences_read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
         """Return the tracked differences of the tables that an SQL statement seems to read, in any
         schema.
         """
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
-        names = read_among(names, text, sql_mode=sql_mode)
+        names = select_tables_read_by_statement(names, text, sql_mode=sql_mode)
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
 
 
-class ChainTracer(DependencyTracer):
+class TransitiveDependencyTracer(DependencyTracer):
     """Finds the transactions that depend on a recovery's skipped transactions directly or
     indirectly, by treating each dependent transaction as skipped too.
 
@@ -426,8 +444,8 @@ class ChainTracer(DependencyTracer):
         self._held, self._held_bytes = [], 0
         return super().begin(left_out=left_out)
 
-    def take(self, event: bytes, *, is_whole: bool = True) -> None:
-        super().take(event, is_whole=is_whole)
+    def trace_event(self, event: bytes, *, is_whole: bool = True) -> None:
+        super().trace_event(event, is_whole=is_whole)
         if self._left_out:
             return
         self._held_bytes += len(event)
@@ -436,12 +454,12 @@ class ChainTracer(DependencyTracer):
         if self._finding.dependence is Dependence.DEPENDENT:
             super().begin(left_out=MANY_GTIDS_PLACEHOLDER)
             for held, was_whole in self._held:
-                super().take(held, is_whole=was_whole)
+                super().trace_event(held, is_whole=was_whole)
 
 
 def _statement_dependence(trace: _TableDifference, found: Statement) -> Dependence:
-    if trace.is_vacated and not found.renames:
-        may_be_copy = (found.verb, found.object) == ("CREATE", "TABLE")
+    if trace.was_renamed_away and not found.renames:
+        may_be_copy = (found.verb, found.object_kind) == ("CREATE", "TABLE")
         return Dependence.DOUBTFUL if may_be_copy else Dependence.NONE
     return _logged_write_dependence(trace, found.kind)
 
@@ -454,6 +472,6 @@ def _logged_write_dependence(trace: _TableDifference, kind: str) -> Dependence:
     values back, but its result may differ. It is certainly dependent only if it is DDL or the
     table's definition differs.
     """
-    if trace.is_reshaped or kind == DDL:
+    if trace.has_other_definition or kind == DDL:
         return Dependence.DEPENDENT
     return Dependence.DOUBTFUL if kind != INSERT or trace.is_emptied else Dependence.NONE

@@ -18,26 +18,26 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.payload import PayloadReader
-from kingbus.binlog.payload import is_whole as is_whole_inside
+from kingbus.binlog.payload import is_event_untruncated as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependence import (
     MANY_GTIDS_PLACEHOLDER,
-    ChainTracer,
     Dependence,
     Dependency,
     DependencyTracer,
+    TransitiveDependencyTracer,
 )
 from kingbus.recovery.left_out import has_too_many_to_list
 from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import ReadableBinlog, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
 from kingbus.relay.walk import FilteredWalk, RowFilterPredicate
 from kingbus.search.commit_times import commit_times
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import Prefilter, may_match
+from kingbus.search.prefilter import CandidateEventFinder, may_match
 from kingbus.search.scanner import TRANSACTIONS_PER_YIELD, iter_event_data
 from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
@@ -59,7 +59,7 @@ class DependentTransaction:
 
     gtid: str
     time: int
-    finding: Dependency
+    dependency: Dependency
 
 
 @dataclass(slots=True, kw_only=True)
@@ -67,12 +67,12 @@ class Dependents:
     """The GTIDs of the later transactions that depend on the transactions which a recovery skips
     (`dependent`), or whose result may differ without them (`doubtful`).
 
-    `listed` has details of the first few of each kind, in binlog order.
+    `first_transactions` has details of the first few of each kind, in binlog order.
     """
 
     dependent: GtidSet = field(default_factory=GtidSet)
     doubtful: GtidSet = field(default_factory=GtidSet)
-    listed: list[DependentTransaction] = field(default_factory=list)
+    first_transactions: list[DependentTransaction] = field(default_factory=list)
     left_out_changes: Sequence[tuple[str, Table]] = ()
 
 
@@ -86,10 +86,12 @@ async def find_dependents(
 ) -> Dependents:
     """Find the transactions up to `end` that depend on the transactions `left_out`.
 
-    Raises PurgedWhileReadingError, InstallingError and StoreError.
+    Raises PurgedWhileReadingError, SnapshotInstallingError and StoreError.
     """
     reader = _TracerFeeder(left_out, end.executed, listed_max, DependencyTracer(only))
-    await read_log_from_gtids(log, left_out, end, reader.needs, reader.take)
+    await read_log_from_gtids(
+        log, left_out, end, reader.may_have_relevant_transactions, reader.feed_batches
+    )
     reader.finish()
     return reader.found
 
@@ -109,23 +111,28 @@ async def find_transitive_dependents(
     """
     chain = GtidSet()
 
-    def needs(gtids: GtidSet, contents: Contents | None) -> bool:
-        return not has_too_many_to_list(reader.found.dependent) and reader.needs(gtids, contents)
+    def needs(gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
+        return not has_too_many_to_list(
+            reader.found.dependent
+        ) and reader.may_have_relevant_transactions(gtids, contents)
 
     with trio.move_on_after(_INDIRECT_SEARCH_SECONDS_MAX):
         # Repeat the search until it finds no further dependent transactions, which usually takes
         # two passes.
         while not has_too_many_to_list(chain):
             reader = _TracerFeeder(
-                left_out.union(chain), end.executed, SKIPPED_INDIVIDUALLY_MAX, ChainTracer(only)
+                left_out.union(chain),
+                end.executed,
+                SKIPPED_INDIVIDUALLY_MAX,
+                TransitiveDependencyTracer(only),
             )
-            await read_log_from_gtids(log, left_out, end, needs, reader.take)
+            await read_log_from_gtids(log, left_out, end, needs, reader.feed_batches)
             reader.finish()
             if not reader.found.dependent:
                 return chain
             if not may_have_ddl and any(
-                (each.finding.kind, each.finding.dependence) == (DDL, Dependence.DEPENDENT)
-                for each in reader.found.listed
+                (each.dependency.kind, each.dependency.dependence) == (DDL, Dependence.DEPENDENT)
+                for each in reader.found.first_transactions
             ):
                 break
             chain.update(reader.found.dependent)
@@ -137,7 +144,7 @@ async def read_log_from_gtids(
     gtids: GtidSet,
     end: LogEnd | None,
     needs: RowFilterPredicate,
-    take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
+    take: Callable[[FileRow, Sequence[tuple[IndexedBatchMetadata, ServedBatch]]], None],
 ) -> None:
     """Read the log from the first of `gtids` to `end`, and pass the parts that match `needs` to
     `take`.
@@ -148,7 +155,7 @@ async def read_log_from_gtids(
         return
     state, has_begun = log.state, False
 
-    def needs_from_first(own: GtidSet, contents: Contents | None) -> bool:
+    def needs_from_first(own: GtidSet, contents: BinlogContentSummary | None) -> bool:
         nonlocal has_begun
         has_begun = has_begun or own.overlaps(gtids)
         return has_begun and needs(own, contents)
@@ -158,10 +165,10 @@ async def read_log_from_gtids(
     steps = FilteredWalk(
         log, files, needs_from_first, end=(end.ordinal, end.position) if end else None
     )
-    with log.reading():
+    with log.guard_long_read():
         while (step := await steps.next()) is not None:
-            if step.parts:
-                await log.in_thread(partial(take, step.file, step.parts))
+            if step.rows_and_batches:
+                await log.in_thread(partial(take, step.file, step.rows_and_batches))
 
 
 class _TracerFeeder:
@@ -185,7 +192,9 @@ class _TracerFeeder:
         self._last: tuple[_Gtid, int] | None = None
         self._open: tuple[_Gtid, int, Dependency] | None = None
 
-    def needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+    def may_have_relevant_transactions(
+        self, gtids: GtidSet, contents: BinlogContentSummary | None
+    ) -> bool:
         wanted = self._search_criteria()
         if wanted is None or contents is None or gtids.overlaps(self.left_out):
             return True
@@ -202,16 +211,18 @@ class _TracerFeeder:
         named = (SearchCriteria(text=each.name) for each in tables if each.name != ALL_TABLES)
         return [*(SearchCriteria(tables=(each,)) for each in tables), *named]
 
-    def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
+    def feed_batches(
+        self, file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+    ) -> None:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         for row, batch in parts:
-            self._take(file, batch, row.row.packets)
+            self._feed_batch(file, batch, row.batch_row.packets)
 
     def finish(self) -> None:
         self._finish_transaction()
         self.found.left_out_changes = list(self._tracer.left_out_changes)
 
-    def _take(self, file: FileRow, batch: ServedBatch, count: int) -> None:
+    def _feed_batch(self, file: FileRow, batch: ServedBatch, count: int) -> None:
         """Feed the relevant transactions of one batch to the tracer.
 
         Part 0 of a batch continues the last transaction of the previous batch. Every other part
@@ -227,19 +238,23 @@ class _TracerFeeder:
         done, known = -1, -1
         while known != len(self._tracer.tables):
             known = len(self._tracer.tables)
-            for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
+            for turn, part in enumerate(
+                self._list_relevant_transactions(batch, count, starts, after=done)
+            ):
                 if turn % TRANSACTIONS_PER_YIELD == 0:
                     # Release the GIL regularly, because the event loop's thread would otherwise
                     # wait 5 ms for it.
                     time.sleep(0)
                 if (begun := transaction(part)) is not None and self._enter_transaction(*begun):
-                    self._read(batch, bounds[part], bounds[part + 1])
+                    self._feed_packet_range(batch, bounds[part], bounds[part + 1])
                 done = part
                 if known != len(self._tracer.tables):
                     break
         self._last = transaction(len(starts))
 
-    def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
+    def _list_relevant_transactions(
+        self, batch: ServedBatch, count: int, starts: list[int], *, after: int
+    ) -> list[int]:
         """List the numbers of the transactions in a batch of events, after number `after`, that may
         depend on the skipped transactions or are skipped themselves.
         """
@@ -250,7 +265,9 @@ class _TracerFeeder:
         if self._open is not None and self._last is not None and self._open[0] == self._last[0]:
             found.add(0)
         for criteria in wanted:
-            packets = Prefilter(criteria, crc_bytes=self._crc_bytes).packets(batch, count)
+            packets = CandidateEventFinder(
+                criteria, crc_bytes=self._crc_bytes
+            ).find_candidate_packets(batch, count)
             packets = np.arange(count) if packets is None else packets
             found.update(np.searchsorted(starts, packets, side="right").tolist())
         return sorted(each for each in found if each > after)
@@ -258,7 +275,7 @@ class _TracerFeeder:
     def _skipped_parts_of_batch(self, batch: ServedBatch, count: int) -> Iterator[int]:
         part = 1
         for uuid, tag, first, last in batch.list_gtid_ranges_before(count):
-            if uuid and self.left_out.overlaps_run(uuid, tag, first, last):
+            if uuid and self.left_out.overlaps_range(uuid, tag, first, last):
                 for number in range(first, last + 1):
                     if self.left_out.contains_gtid(uuid, tag, number):
                         yield part + number - first
@@ -286,11 +303,11 @@ class _TracerFeeder:
         (self.found.dependent if is_dependent else self.found.doubtful).add(*gtid, gtid[2])
         if self._room[finding.dependence]:
             self._room[finding.dependence] -= 1
-            self.found.listed.append(
-                DependentTransaction(gtid=format_gtid(*gtid), time=committed, finding=finding)
+            self.found.first_transactions.append(
+                DependentTransaction(gtid=format_gtid(*gtid), time=committed, dependency=finding)
             )
 
-    def _read(self, batch: ServedBatch, first: int, stop: int) -> None:
+    def _feed_packet_range(self, batch: ServedBatch, first: int, stop: int) -> None:
         for data, begins, is_whole in iter_event_data(
             batch, first, stop, crc_bytes=self._crc_bytes
         ):
@@ -300,12 +317,12 @@ class _TracerFeeder:
             if self._payload is not None:
                 self._trace_compressed_payload(self._payload, data)
             elif begins:
-                self._tracer.take(data, is_whole=is_whole)
+                self._tracer.trace_event(data, is_whole=is_whole)
 
     def _trace_compressed_payload(self, payload: PayloadReader, part: bytes) -> None:
         try:
             for event in payload.take(part):
-                self._tracer.take(event, is_whole=is_whole_inside(event))
+                self._tracer.trace_event(event, is_whole=is_whole_inside(event))
         except MalformedEventError:
             self._payload = None
             self._tracer.record_unreadable_event()

@@ -16,7 +16,7 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
-from kingbus.filtering.statements import Action, FilterDecision, StatementFilter
+from kingbus.filtering.statements import FilterAction, FilterDecision, StatementFilter
 from kingbus.inputs.table_patterns import (
     TABLE_PATTERNS_MAX,
     TablePatterns,
@@ -29,15 +29,15 @@ from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, find_missing_gtids
 from kingbus.relay.contents import find_statements_with_words, may_have_statement
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import ReadableBinlog, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import Prefilter
+from kingbus.search.prefilter import CandidateEventFinder
 from kingbus.search.renames import RENAME_KEYWORDS, TABLE_NAMING_KEYWORDS
 from kingbus.search.scanner import iter_event_data
 from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import STORED_PROGRAM_KINDS
-from kingbus.statements.query_events import Query
-from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, statement_of
+from kingbus.statements.query_events import QueryEvent
+from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, parse_query_event
 
 UNFILTERABLE_TRANSACTIONS_MAX: Final = SKIPPED_INDIVIDUALLY_MAX + 1
 """The scan stops after this many transactions that the table filter cannot handle, because a
@@ -56,21 +56,21 @@ class TableFilterSurvey:
     Transactions are named by their GTIDs, in the order of the log.
     """
 
-    unseen: set[str]
+    unmatched_patterns: set[str]
     """The patterns of `--only` that match no table in any scanned CREATE, ALTER or RENAME
     statement.
     """
-    refused: dict[str, FilterDecision] = field(default_factory=dict)
-    definitions: dict[str, str] = field(default_factory=dict)
+    unfilterable_transactions: dict[str, FilterDecision] = field(default_factory=dict)
+    skipped_definition_changes: dict[str, str] = field(default_factory=dict)
     """The views, stored programs and foreign keys whose changes the recovery's table filter drops.
     Each description, such as `view shop.totals`, maps to the GTID of the object's last change.
     """
-    parents: dict[str, bool] = field(default_factory=dict)
+    unlisted_parent_tables: dict[str, bool] = field(default_factory=dict)
     """The tables that `--only` does not list, but to which a listed table's foreign key refers, so
     that the filter refuses a transaction. Each table's pattern maps to whether the recovered
     transactions create that table.
     """
-    other_names: dict[str, tuple[str, bool]] = field(default_factory=dict)
+    unlisted_rename_partners: dict[str, tuple[str, bool]] = field(default_factory=dict)
     """The unlisted names from or to which a listed table is renamed. Each pattern maps to the GTID
     of the first such rename, and to whether the server may lack a table of that name at the start.
     """
@@ -78,13 +78,13 @@ class TableFilterSurvey:
     """For each table that is renamed before the recovery's target, its name at the target, keyed by
     its old name. A table is included only if the table filter lists one of the two names.
     """
-    later_names: dict[str, str] = field(default_factory=dict)
+    names_after_recovery_end: dict[str, str] = field(default_factory=dict)
     """For each table that is renamed after the recovery's target, its current name, keyed by its
     name at the target. A table is included only if the table filter lists one of the two names.
     """
-    names_doubt: str = ""
-    """The reason why the recorded table renames (`names_at_end` and `later_names`) may be
-    incomplete, or an empty string.
+    why_renames_are_incomplete: str = ""
+    """The reason why the recorded table renames (`names_at_end` and `names_after_recovery_end`) may
+    be incomplete, or an empty string.
     """
     new_schemas: set[str] = field(default_factory=set)
     """The lower-case names of the schemas that the recovered transactions create, and that the
@@ -108,7 +108,7 @@ async def predict_filter_effects(
     """
     reader = _SurveyBuilder(patterns, gtids)
     await read_log_from_gtids(
-        log, gtids, end, partial(may_have_statement, words=[b""]), reader.take
+        log, gtids, end, partial(may_have_statement, words=[b""]), reader.scan_batches
     )
     later = find_missing_gtids(end.executed, log.state.executed)
     reader.continue_after_end(later)
@@ -116,7 +116,11 @@ async def predict_filter_effects(
         # Check quickly for a rename after the recovery's target first. Renames are rare, and
         # without one the other statements after the target do not matter.
         await read_log_from_gtids(
-            log, later, None, partial(may_have_statement, words=RENAME_KEYWORDS), reader.peek
+            log,
+            later,
+            None,
+            partial(may_have_statement, words=RENAME_KEYWORDS),
+            reader.detect_later_rename,
         )
         if reader.has_later_rename:
             await read_log_from_gtids(
@@ -124,12 +128,12 @@ async def predict_filter_effects(
                 later,
                 None,
                 partial(may_have_statement, words=TABLE_NAMING_KEYWORDS),
-                reader.take,
+                reader.scan_batches,
             )
     # Only note the error, because a damaged binlog file after the recovery's target must not
     # prevent the recovery.
     except KingbusError as error:
-        reader.found.names_doubt = f"the log after the end cannot be read: {error}"
+        reader.found.why_renames_are_incomplete = f"the log after the end cannot be read: {error}"
     await log.in_thread(reader.follow_renames)
     return reader.found
 
@@ -140,7 +144,9 @@ class _SurveyBuilder:
     """
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
-        self.found = TableFilterSurvey(unseen=set(patterns.unmatched(())))
+        self.found = TableFilterSurvey(
+            unmatched_patterns=set(patterns.inclusions_without_match(()))
+        )
         self.has_later_rename = False
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
@@ -159,14 +165,16 @@ class _SurveyBuilder:
         # continue in the next batch.
         self._last: tuple[bytes, str, int] | None = None
 
-    def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
+    def scan_batches(
+        self, file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+    ) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Prefilter(
+        relevant = CandidateEventFinder(
             SearchCriteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes
         )
         for row, batch in parts:
-            for packet in relevant.statements(batch, row.row.packets).tolist():
-                if len(self.found.refused) >= UNFILTERABLE_TRANSACTIONS_MAX:
+            for packet in relevant.find_candidate_statements(batch, row.batch_row.packets).tolist():
+                if len(self.found.unfilterable_transactions) >= UNFILTERABLE_TRANSACTIONS_MAX:
                     return
                 # Release the GIL regularly, because the event loop's thread would otherwise wait 5
                 # ms for it.
@@ -180,21 +188,23 @@ class _SurveyBuilder:
                     # stop at that event.
                     with suppress(MalformedEventError):
                         self._survey_statement(format_gtid(*gtid), event, file.start.server_version)
-            self._last = batch.transaction_before(row.row.packets) or self._last
+            self._last = batch.transaction_before(row.batch_row.packets) or self._last
 
-    def peek(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
+    def detect_later_rename(
+        self, file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+    ) -> None:
         """Set `has_later_rename` if these batches of binlog events, which follow the recovery's end
         point, rename a table from or to a name that the table filter lists.
         """
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Prefilter(SearchCriteria(kind=DDL), crc_bytes=crc_bytes)
+        relevant = CandidateEventFinder(SearchCriteria(kind=DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
-            packets = relevant.statements(batch, row.row.packets)
+            packets = relevant.find_candidate_statements(batch, row.batch_row.packets)
             for _, event in find_statements_with_words(
                 RENAME_KEYWORDS, batch, packets, crc_bytes=crc_bytes
             ):
                 with suppress(MalformedEventError):
-                    names = (name for pair in statement_of(event).renames for name in pair)
+                    names = (name for pair in parse_query_event(event).renames for name in pair)
                     if any(self._patterns.matches(name.db, name.table) for name in names):
                         self.has_later_rename = True
 
@@ -209,9 +219,12 @@ class _SurveyBuilder:
         history, end, found = self._history, self._end or 0, self.found
         for old, point in self._renamed:
             if point < end:
-                new, names = history.name_at(old, point, end), found.names_at_end
+                new, names = history.get_table_name_at(old, point, end), found.names_at_end
             else:
-                new, names = history.name_at(old, end, history.now), found.later_names
+                new, names = (
+                    history.get_table_name_at(old, end, history.now),
+                    found.names_after_recovery_end,
+                )
             if new is None or new == old or is_schema_change_copy(old.name):
                 continue
             if any(
@@ -227,17 +240,17 @@ class _SurveyBuilder:
 
     def _record_name_changes(self, gtid: str, statement: Statement) -> None:
         is_of_names = (
-            statement.verb in {"CREATE", "DROP"} and statement.object in _TRACKED_OBJECT_KINDS
+            statement.verb in {"CREATE", "DROP"} and statement.object_kind in _TRACKED_OBJECT_KINDS
         )
         if not (is_of_names or statement.renames):
             return
         if (point := self._history.now) >= _TRACKED_DDL_STATEMENTS_MAX:
-            self.found.names_doubt = (
+            self.found.why_renames_are_incomplete = (
                 f"over {_TRACKED_DDL_STATEMENTS_MAX:,} statements create or drop tables"
             )
             return
         self._renamed += [(Table(old.db, old.table), point) for old, _ in statement.renames]
-        self._history.add(replace(statement, text=""), label=gtid)
+        self._history.add_ddl_statement(replace(statement, text=""), label=gtid)
 
     def _record_created_objects(self, statement: Statement) -> None:
         """Record the tables and schemas that this statement creates, because the restored backup
@@ -245,9 +258,12 @@ class _SurveyBuilder:
         """
         if len(self._is_new) + len(self.found.new_schemas) >= _TRACKED_NAMES_MAX:
             return
-        does, is_conditional = (statement.verb, statement.object), "EXISTS" in statement.options
-        if does == ("CREATE", "DATABASE") and statement.subject:
-            self.found.new_schemas.add(statement.subject.db.lower())
+        does, is_conditional = (
+            (statement.verb, statement.object_kind),
+            "EXISTS" in statement.modifier_keywords,
+        )
+        if does == ("CREATE", "DATABASE") and statement.defined_object_name:
+            self.found.new_schemas.add(statement.defined_object_name.db.lower())
         # A statement with IF [NOT] EXISTS is logged whether the table exists or not, so only DROP
         # TABLE IF EXISTS and a plain CREATE TABLE show that no existing table is needed.
         is_fresh = does == ("DROP" if is_conditional else "CREATE", "TABLE")
@@ -262,43 +278,54 @@ class _SurveyBuilder:
             )
 
     def _survey_statement(self, gtid: str, event: bytes, server_version: str) -> None:
-        statement = statement_of(event)
-        if "TEMPORARY" not in statement.options and not statement.is_unfinished:
+        statement = parse_query_event(event)
+        if "TEMPORARY" not in statement.modifier_keywords and not statement.is_uncommitted_alter:
             self._record_name_changes(gtid, statement)
             if self._end is None:
                 self._record_created_objects(statement)
         if not statement.kind or self._end is not None:
             return
-        query, patterns = Query.decode(event), self._patterns
-        verdict = self._filter.judge(query, query.text(), server_version)
+        query, patterns = QueryEvent.decode(event), self._patterns
+        verdict = self._filter.decide_on_query_event(query, query.text(), server_version)
         names = [(name.db, name.table) for name in statement.names if name.table != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
         for other in (
-            self._normalized_table_pattern(name.db, name.table) for name in verdict.other_names
+            self._normalized_table_pattern(name.db, name.table)
+            for name in verdict.hidden_rename_names
         ):
-            self.found.unseen.intersection_update(patterns.unmatched(own))
-            if len(self.found.other_names) <= TABLE_PATTERNS_MAX:
-                self.found.other_names.setdefault(other, (gtid, self._is_new.get(other, False)))
-        is_old = verdict.assumes_no_trigger and statement.tables[0] not in self._created
+            self.found.unmatched_patterns.intersection_update(
+                patterns.inclusions_without_match(own)
+            )
+            if len(self.found.unlisted_rename_partners) <= TABLE_PATTERNS_MAX:
+                self.found.unlisted_rename_partners.setdefault(
+                    other, (gtid, self._is_new.get(other, False))
+                )
+        is_old = verdict.assumes_table_has_no_trigger and statement.tables[0] not in self._created
         if is_old and len(self.found.checksum_tables) < REPORTED_DEFINITIONS_MAX:
             self.found.checksum_tables.setdefault(str(statement.tables[0]), gtid)
-        if verdict.action is Action.REFUSE:
-            self.found.refused.setdefault(gtid, verdict)
+        if verdict.action is FilterAction.REFUSE:
+            self.found.unfilterable_transactions.setdefault(gtid, verdict)
             for parent in (
                 self._normalized_table_pattern(name.db, name.table) for name in verdict.parents
             ):
-                self.found.unseen.intersection_update(patterns.unmatched(own))
-                self.found.parents[parent] = self._is_new.get(parent, False)
-        elif statement.object in STORED_PROGRAM_KINDS and (name := statement.subject):
-            if verdict.action is Action.DROP and patterns.may_match_in_database(name.db):
-                what = f"{statement.object.lower()} {name.db}.{name.table}"
+                self.found.unmatched_patterns.intersection_update(
+                    patterns.inclusions_without_match(own)
+                )
+                self.found.unlisted_parent_tables[parent] = self._is_new.get(parent, False)
+        elif statement.object_kind in STORED_PROGRAM_KINDS and (
+            name := statement.defined_object_name
+        ):
+            if verdict.action is FilterAction.DROP and patterns.may_match_in_database(name.db):
+                what = f"{statement.object_kind.lower()} {name.db}.{name.table}"
                 self._record_program_change(what, gtid, statement)
         elif own:
-            if verdict.loses_keys:
+            if verdict.removes_foreign_keys:
                 self._record_skipped_definition(f"a foreign key of {'.'.join(own[0])}", gtid)
             # A DROP is logged even for a missing table, so it does not prove that the table exists.
             if statement.verb != "DROP":
-                self.found.unseen.intersection_update(patterns.unmatched(own))
+                self.found.unmatched_patterns.intersection_update(
+                    patterns.inclusions_without_match(own)
+                )
 
     def _record_program_change(self, what: str, gtid: str, statement: Statement) -> None:
         """Record a change of a view or stored program.
@@ -306,8 +333,12 @@ class _SurveyBuilder:
         A program that the surveyed transactions both create and drop, such as a trigger of an
         online schema change, is forgotten.
         """
-        definitions = self.found.definitions
-        is_new = statement.verb == "CREATE" and not statement.options and what not in definitions
+        definitions = self.found.skipped_definition_changes
+        is_new = (
+            statement.verb == "CREATE"
+            and not statement.modifier_keywords
+            and what not in definitions
+        )
         if is_new and len(self._new_programs) < _TRACKED_NAMES_MAX:
             self._new_programs.add(what)
         if statement.verb == "DROP" and what in self._new_programs:
@@ -316,5 +347,8 @@ class _SurveyBuilder:
             self._record_skipped_definition(what, gtid)
 
     def _record_skipped_definition(self, what: str, gtid: str) -> None:
-        if what in self.found.definitions or len(self.found.definitions) < REPORTED_DEFINITIONS_MAX:
-            self.found.definitions[what] = gtid
+        if (
+            what in self.found.skipped_definition_changes
+            or len(self.found.skipped_definition_changes) < REPORTED_DEFINITIONS_MAX
+        ):
+            self.found.skipped_definition_changes[what] = gtid

@@ -42,7 +42,7 @@ def named(gtids: GtidSet) -> str:
     return ", ".join(iter_gtid_strings(gtids))
 
 
-def listed(gtids: GtidSet) -> list[str]:
+def format_gtids_as_list(gtids: GtidSet) -> list[str]:
     """Format a GTID set as a list of strings for the admin API: one string per GTID, or a single
     string for the whole set if it has more than `SKIPPED_INDIVIDUALLY_MAX` transactions. The
     function `transactions` parses each string.
@@ -60,7 +60,7 @@ def encode_gtids_for_request(gtids: GtidSet) -> list[str]:
 
     A node of an earlier version refuses a set with many transactions.
     """
-    return [compress_gtid_text(text, transactions) for text in listed(gtids)]
+    return [compress_gtid_text(text, transactions) for text in format_gtids_as_list(gtids)]
 
 
 def decode_gtids_from_request(texts: list[str]) -> GtidSet:
@@ -71,7 +71,7 @@ def decode_gtids_from_request(texts: list[str]) -> GtidSet:
     """
     found = GtidSet()
     for text in texts:
-        found.update(unpacked(text, transactions))
+        found.update(parse_compressed_gtid_text(text, transactions))
     return found
 
 
@@ -79,7 +79,7 @@ def compress_gtid_text(text: str, parse: Callable[[str], GtidSet] = GtidSet.pars
     """Compress the text of a long GTID set so that it fits into an API request, and return a short
     text unchanged.
 
-    `parse` converts the text to a set. `unpacked` reverses the compression.
+    `parse` converts the text to a set. `parse_compressed_gtid_text` reverses the compression.
     """
     if len(text) <= _UNCOMPRESSED_GTID_CHARS_MAX:
         return text
@@ -90,7 +90,9 @@ def compress_gtid_text(text: str, parse: Callable[[str], GtidSet] = GtidSet.pars
     return _COMPRESSED_GTIDS_PREFIX + b64encode(zlib.compress(steps.tobytes())).decode()
 
 
-def unpacked(text: str, parse: Callable[[str], GtidSet] = GtidSet.parse) -> GtidSet:
+def parse_compressed_gtid_text(
+    text: str, parse: Callable[[str], GtidSet] = GtidSet.parse
+) -> GtidSet:
     """Parse a GTID set from an API request, in which a long set is sent compressed by
     `compress_gtid_text`.
 

@@ -13,7 +13,7 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import (
     MARIADB,
     MYSQL,
-    Position,
+    MariadbGtidPosition,
     is_mariadb_key,
     make_domain_server_key,
 )
@@ -45,7 +45,7 @@ class PlanError(KingbusError):
     """The error that says why the requested point-in-time recovery is impossible."""
 
 
-class State(Protocol):
+class RelayStateForPlanning(Protocol):
     """The binlog files, GTID sets and source settings of the relay that are needed to plan a
     recovery. This is a subset of `served_rows.ServedState`.
     """
@@ -77,7 +77,7 @@ class FilePart:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class BinlogRecoveryPlan:
     """A recovery from the backup's GTID set `start` to `end`.
 
     The transactions in `missing` are needed, but are in neither the log nor the archive. The
@@ -92,7 +92,7 @@ class Plan:
     parts: Sequence[FilePart]
 
     @property
-    def size(self) -> int:
+    def estimated_bytes(self) -> int:
         """The approximate number of binlog bytes that the restored server must apply in this
         recovery.
         """
@@ -105,7 +105,7 @@ class Plan:
         """
         by_count, by_size = (
             self.transactions / APPLIED_TRANSACTIONS_PER_SECOND,
-            self.size / APPLIED_BYTES_PER_SECOND,
+            self.estimated_bytes / APPLIED_BYTES_PER_SECOND,
         )
         return round(max(by_count, by_size))
 
@@ -133,9 +133,9 @@ def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
     """
     if gtid_set_flavor(had) != MARIADB:
         return target.subtract(had)
-    position, found = Position.of(had), GtidSet()
+    position, found = MariadbGtidPosition.from_gtid_set(had), GtidSet()
     for uuid, tag, first, last in target.runs():
-        begin = max(first, position.end_of(uuid) + 1)
+        begin = max(first, position.sequence_in_domain(uuid) + 1)
         if begin <= last:
             found.add(uuid, tag, begin, last)
     return found
@@ -143,12 +143,16 @@ def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
 
 def format_gtid_set(gtids: GtidSet) -> str:
     """Format a GTID set as its server would, which for MariaDB is the last GTID of each domain."""
-    return str(Position.of(gtids)) if gtid_set_flavor(gtids) == MARIADB else str(gtids)
+    return (
+        str(MariadbGtidPosition.from_gtid_set(gtids))
+        if gtid_set_flavor(gtids) == MARIADB
+        else str(gtids)
+    )
 
 
 def plan_recovery(
-    state: State, backup: GtidSet, end: LogEnd, *, left_out: GtidSet | None = None
-) -> Plan:
+    state: RelayStateForPlanning, backup: GtidSet, end: LogEnd, *, left_out: GtidSet | None = None
+) -> BinlogRecoveryPlan:
     """Work out which transactions and binlog files bring a backup with the GTID set `backup` to the
     target `end`, without the transactions `left_out`.
 
@@ -185,7 +189,7 @@ def plan_recovery(
     _check_skipped_gtids(backup, target, left_out)
     needed = find_missing_gtids(backup, target).subtract(left_out)
     missing = needed.intersect(state.purged)
-    return Plan(
+    return BinlogRecoveryPlan(
         start=backup,
         end=end,
         missing=missing,
@@ -195,7 +199,7 @@ def plan_recovery(
     )
 
 
-def _find_never_logged_gtids(backup: GtidSet, state: State) -> GtidSet:
+def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> GtidSet:
     """Return the backup's transactions that were never in the log.
 
     A MariaDB position names one transaction of each domain. If that transaction is older than the
@@ -203,10 +207,12 @@ def _find_never_logged_gtids(backup: GtidSet, state: State) -> GtidSet:
     """
     if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(state.executed)
-    found, purged = GtidSet(), Position.of(purged_before_first_file(state))
-    for domain, (server, last) in Position.of(backup).last.items():
+    found, purged = GtidSet(), MariadbGtidPosition.from_gtid_set(purged_before_first_file(state))
+    for domain, (server, last) in MariadbGtidPosition.from_gtid_set(backup).last.items():
         key = make_domain_server_key(domain, server)
-        if last > purged.end_of(key) and not state.executed.contains_gtid(key, "", last):
+        if last > purged.sequence_in_domain(key) and not state.executed.contains_gtid(
+            key, "", last
+        ):
             found.add(key, "", last, last)
     return found
 
@@ -217,10 +223,14 @@ def _find_gtids_after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> G
     """
     if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(end)
-    found, highest, later = GtidSet(), Position.of(end), executed.subtract(end)
-    for domain, (server, last) in Position.of(backup).last.items():
+    found, highest, later = (
+        GtidSet(),
+        MariadbGtidPosition.from_gtid_set(end),
+        executed.subtract(end),
+    )
+    for domain, (server, last) in MariadbGtidPosition.from_gtid_set(backup).last.items():
         key = make_domain_server_key(domain, server)
-        if last > highest.end_of(key) or later.contains_gtid(key, "", last):
+        if last > highest.sequence_in_domain(key) or later.contains_gtid(key, "", last):
             found.add(key, "", last, last)
     return found
 
@@ -250,7 +260,9 @@ def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) ->
         )
 
 
-def _list_file_parts_to_apply(state: State, needed: GtidSet, end: LogEnd) -> list[FilePart]:
+def _list_file_parts_to_apply(
+    state: RelayStateForPlanning, needed: GtidSet, end: LogEnd
+) -> list[FilePart]:
     """List the binlog files that contain the transactions `needed`, oldest first, each with the
     approximate bytes to apply. If a file also has other transactions, its size is scaled by the
     share of needed transactions.

@@ -22,7 +22,7 @@ _OTHER_SERVER_HINT: Final = (
 async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -> GtidSet:
     """Return the GTID set that the source had executed before this position in one of its files.
 
-    Raises PlanError, PurgedWhileReadingError and InstallingError.
+    Raises PlanError, PurgedWhileReadingError and SnapshotInstallingError.
     """
     place = f"{escape_and_truncate(name)}:{position}"
     files = [file for file in log.state.files if name in {file.name, file.served_name}]
@@ -45,7 +45,7 @@ async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -
             hint="name the backup's GTID set: --backup-gtids SET",
         )
     found: GtidSet | None = None
-    with log.reading():
+    with log.guard_long_read():
         found = await _gtids_executed_before(log, fitting[0], position)
     assert found is not None, "`reading` raises if it ends early"
     return found
@@ -75,10 +75,10 @@ async def _find_last_transaction_end(scan: FileScan, position: int) -> LogEnd | 
     none.
     """
     while (row := await scan.next_row()) is not None:
-        if row.row.end_position <= position or not row_starts_transaction(row):
+        if row.batch_row.end_position <= position or not row_starts_transaction(row):
             continue
-        batch = await scan.batch(row)
+        batch = await scan.read_batch(row)
         place = batch.transactions_before(position)
-        if place < np.count_nonzero(batch.transaction_packets < row.row.packets):
+        if place < np.count_nonzero(batch.transaction_packets < row.batch_row.packets):
             return await scan.end_before_transaction(row, place)
     return await scan.end_of_last_transaction()

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType
-from kingbus.state.changes import Changes
+from kingbus.state.changes import CommandResult
 from kingbus.state.command import MalformedCommandError, decode
-from kingbus.state.records import CHANNELS_VERSION
+from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
@@ -66,7 +66,7 @@ def _check_channel(
                 f"{error}"
             ) from None
     if stored.index > applied:
-        if record is not None and record.version >= CHANNELS_VERSION:
+        if record is not None and record.version >= MIN_VERSION_FOR_NAMED_CHANNELS:
             # This channel's state came from a snapshot that is ahead of the applied entries, so it
             # cannot be checked.
             return
@@ -93,7 +93,7 @@ def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> R
         raise StateDiffersError(
             f"the database lacks the state at the start of file {stored.files[0].served_name}"
         )
-    return RelayState.from_record(stored.at_start(start))
+    return RelayState.from_record(stored.rebuild_state_at_oldest_file(start))
 
 
 def _replay_and_compare(
@@ -109,7 +109,7 @@ def _replay_and_compare(
         for entry in log.read(again.index + 1, applied + 1, LOG_READ_BYTES):
             changes = apply_entry(again, entry)
             if changes is not None:
-                rows.note(changes)
+                rows.collect_changes(changes)
             if again.index == stored.index and again.digest() != stored.digest():
                 raise StateDiffersError(
                     f"the stored relay state of index {stored.index} is not the log's: applying "
@@ -121,17 +121,17 @@ def _replay_and_compare(
     rows.end()
 
 
-def apply_entry(state: RelayState, entry: Entry) -> Changes | None:
+def apply_entry(state: RelayState, entry: Entry) -> CommandResult | None:
     """Apply one Raft log entry to the relay state `state` in memory, in the same way as a running
     node. Return the resulting database changes, or None if the entry holds no valid command.
     """
     if entry.type is not EntryType.NORMAL or not entry.data:
-        state.skip(entry.index)
+        state.skip_log_entry(entry.index)
         return None
     try:
         command, packets = decode(entry.data)
     except MalformedCommandError:
-        state.skip(entry.index)
+        state.skip_log_entry(entry.index)
         return None
     return state.apply(entry.index, command, packet_bytes=len(packets))
 
@@ -147,14 +147,14 @@ class _RowComparer:
         self._made: dict[int, BatchRow] = {}
         self._next = first
 
-    def note(self, changes: Changes) -> None:
+    def collect_changes(self, changes: CommandResult) -> None:
         """Collect the database rows that applying one Raft log entry adds, replaces or deletes, for
         a later comparison.
         """
-        for index in changes.deleted_batches:
+        for index in changes.deleted_batch_indexes:
             self._made.pop(index, None)
-        if changes.truncated_batch is not None:
-            index, row = changes.truncated_batch
+        if changes.truncated_batch_row is not None:
+            index, row = changes.truncated_batch_row
             self._made[index] = row
         if changes.batch_row is not None:
             self._made[changes.index] = changes.batch_row

@@ -14,14 +14,14 @@ import numpy as np
 import numpy.typing as npt
 from google.protobuf.message import DecodeError
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import ALL_ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import (
     LOAD_QUERY_EXTRA_BYTES,
-    QUERY_POST_HEADER,
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
+    QUERY_STATUS_VARS_OFFSET,
     TABLE_ID_BYTES,
 )
 from kingbus.binlog.gtid import GtidSet
@@ -42,7 +42,7 @@ be set.
 """
 _BLOOM_FILTER_HASH_BITS: Final = 14
 
-Types = npt.NDArray[np.uint8]
+EventTypeArray = npt.NDArray[np.uint8]
 TableEvent = tuple[bytes, bytes, int]
 """One item of the summary that lets a binlog search skip data: a case-folded schema name, a
 case-folded table name, and the type of a binlog event that occurs for that table.
@@ -56,7 +56,9 @@ def build_event_type_mask(*types: int) -> npt.NDArray[np.bool_]:
     return table
 
 
-COMPRESSED: Final = build_event_type_mask(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
+COMPRESSED_EVENT_MASK: Final = build_event_type_mask(
+    EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED
+)
 """The event types that must be decompressed to find their tables."""
 ANNOTATION_EVENT_MASK: Final = build_event_type_mask(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
 ROW_EVENT_MASK: Final = build_event_type_mask(*ALL_ROW_EVENT_TYPES)
@@ -70,7 +72,7 @@ _SAVEPOINT_PREFIXES: Final = [
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Contents:
+class BinlogContentSummary:
     """A summary of the tables and statements in a part of the log.
 
     `tables` has an item for each table's TABLE_MAP, and for each type of its row events. Empty
@@ -95,7 +97,7 @@ class Contents:
         bits = _filter_of_word(word)
         return self.statements != 0 and self.statements & bits == bits
 
-    def union(self, other: "Contents") -> "Contents":
+    def union(self, other: "BinlogContentSummary") -> "BinlogContentSummary":
         """Return a summary that covers both this part of the log and `other`."""
         tables = statements = None
         if self.tables is not None and other.tables is not None:
@@ -106,7 +108,7 @@ class Contents:
             )
         if self.statements is not None and other.statements is not None:
             statements = self.statements | other.statements
-        return Contents(
+        return BinlogContentSummary(
             tables=tables,
             statements=statements,
             has_annotations=self.has_annotations or other.has_annotations,
@@ -147,7 +149,9 @@ class Contents:
         )
 
 
-def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequence[bytes]) -> bool:
+def may_have_statement(
+    gtids: GtidSet, contents: BinlogContentSummary | None, words: Sequence[bytes]
+) -> bool:
     """Return whether a part of the binlog may contain a statement with one of these words, judging
     only by its GTIDs and its summary.
     """
@@ -161,7 +165,7 @@ def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequenc
 
 
 def find_statements_with_words(
-    words: Sequence[bytes], batch: ServedBatch, packets: Numbers, *, crc_bytes: int
+    words: Sequence[bytes], batch: ServedBatch, packets: Int64Array, *, crc_bytes: int
 ) -> Iterator[tuple[int, bytes]]:
     """Yield the packet number and event of each statement in `packets` that is compressed or
     contains a word.
@@ -176,7 +180,9 @@ def find_statements_with_words(
             yield packet, event
 
 
-def summarize_batch_contents(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:
+def summarize_batch_contents(
+    batch: ServedBatch, count: int, *, has_checksums: bool
+) -> BinlogContentSummary:
     """Summarize the tables and statements in the first `count` packets of a batch."""
     types = get_packet_event_types(batch, count)
     _, schemas, _, ends = locate_batch_statements(batch, types, crc_bytes=CRC_BYTES * has_checksums)
@@ -185,11 +191,11 @@ def summarize_batch_contents(batch: ServedBatch, count: int, *, has_checksums: b
         statements = _compute_bloom_filter(
             b"\0".join(sorted(_distinct_slices(batch, schemas, ends))).lower()
         )
-    return Contents(
+    return BinlogContentSummary(
         tables=_tables_within_limit(_collect_table_events(batch, types)),
         statements=statements,
         has_annotations=bool(ANNOTATION_EVENT_MASK[types].any()),
-        has_compressed=bool(COMPRESSED[types].any()),
+        has_compressed=bool(COMPRESSED_EVENT_MASK[types].any()),
     )
 
 
@@ -217,7 +223,7 @@ def _compute_bloom_filter(text: bytes) -> int:
 _filter_of_word: Final = lru_cache(maxsize=256)(_compute_bloom_filter)
 
 
-def get_packet_event_types(batch: ServedBatch, count: int) -> Types:
+def get_packet_event_types(batch: ServedBatch, count: int) -> EventTypeArray:
     """Return the event type of each of the first `count` packets, or 0 for a packet that continues
     an event.
     """
@@ -225,8 +231,8 @@ def get_packet_event_types(batch: ServedBatch, count: int) -> Types:
 
 
 def locate_batch_statements(
-    batch: ServedBatch, types: Types, *, crc_bytes: int
-) -> tuple[Numbers, Numbers, Numbers, Numbers]:
+    batch: ServedBatch, types: EventTypeArray, *, crc_bytes: int
+) -> tuple[Int64Array, Int64Array, Int64Array, Int64Array]:
     """Locate the statements in a batch that may change data.
 
     Returns four arrays: their packet numbers, and the offsets at which their default schemas begin,
@@ -236,7 +242,9 @@ def locate_batch_statements(
     places = batch.offsets[packets] + PACKET_EVENT_OFFSET
     ends = batch.offsets[packets + 1] - crc_bytes
     schemas = (
-        places + QUERY_POST_HEADER + batch.read_integers_at(places + QUERY_STATUS_LENGTH_OFFSET, 2)
+        places
+        + QUERY_STATUS_VARS_OFFSET
+        + batch.read_integers_at(places + QUERY_STATUS_LENGTH_OFFSET, 2)
     )
     schemas += LOAD_QUERY_EXTRA_BYTES * (types[packets] == EventType.EXECUTE_LOAD_QUERY)
     texts = schemas + 1 + batch.read_integers_at(places + QUERY_SCHEMA_LENGTH_OFFSET, 1)
@@ -246,7 +254,7 @@ def locate_batch_statements(
     return packets[long], schemas[long], texts[long], ends[long]
 
 
-def table_ids(batch: ServedBatch, packets: Numbers) -> Numbers:
+def table_ids(batch: ServedBatch, packets: Int64Array) -> Int64Array:
     """Return the table id in each of these TABLE_MAP or row events."""
     return batch.read_integers_at(
         batch.offsets[packets] + PACKET_EVENT_OFFSET + HEADER_BYTES, TABLE_ID_BYTES
@@ -261,7 +269,7 @@ def casefold_identifier(name: bytes) -> bytes:
 
 
 def map_table_ids_to_names(
-    batch: ServedBatch, maps: Numbers
+    batch: ServedBatch, maps: Int64Array
 ) -> dict[int, set[tuple[bytes, bytes]]]:
     """Map the table ids of these TABLE_MAP events to their case-folded schema and table names."""
     events = batch.offsets[maps] + PACKET_EVENT_OFFSET
@@ -283,7 +291,7 @@ def map_table_ids_to_names(
     return named
 
 
-def _collect_table_events(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
+def _collect_table_events(batch: ServedBatch, types: EventTypeArray) -> frozenset[TableEvent]:
     named = map_table_ids_to_names(batch, np.flatnonzero(types == EventType.TABLE_MAP))
     found = {(*table, int(EventType.TABLE_MAP)) for each in named.values() for table in each}
     rows = np.flatnonzero(ROW_EVENT_MASK[types])
@@ -297,7 +305,7 @@ def _collect_table_events(batch: ServedBatch, types: Types) -> frozenset[TableEv
     return frozenset(found)
 
 
-def _distinct_slices(batch: ServedBatch, starts: Numbers, ends: Numbers) -> set[bytes]:
+def _distinct_slices(batch: ServedBatch, starts: Int64Array, ends: Int64Array) -> set[bytes]:
     """Return the distinct byte strings between these pairs of offsets in the batch's packets."""
     views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
     return set(map(memoryview.tobytes, views))

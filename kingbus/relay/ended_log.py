@@ -15,21 +15,21 @@ from typing import Final, TypeVar
 import trio
 
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.pacing import Pacing
+from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
+    FileSummaryLoader,
+    IndexedBatchMetadata,
     PacketFile,
     ReadableBinlog,
-    Row,
     ServedState,
-    Summary,
     truncate_row_at_position,
 )
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.rising_names import MonotonicFileNames
 
 UNREACHABLE_LOG_INDEX: Final = (1 << 63) - 1
@@ -47,11 +47,11 @@ def list_files_up_to_end(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]
     found = [row for row in files if row.ordinal <= end.ordinal]
     if not found or found[-1].ordinal != end.ordinal or found[-1].cut_position >= end.position:
         return []
-    found[-1] = _ended(found[-1], end)
+    found[-1] = _truncate_file_row_at_end(found[-1], end)
     return found
 
 
-def _ended(file: FileRow, end: LogEnd) -> FileRow:
+def _truncate_file_row_at_end(file: FileRow, end: LogEnd) -> FileRow:
     row = FileRow()
     row.CopyFrom(file)
     row.end_position, row.last_index, row.closed = end.position, UNREACHABLE_LOG_INDEX, False
@@ -80,13 +80,13 @@ class PointInTimeState:
         return self._end.executed
 
     @property
-    def mariadb_position(self) -> Position:
+    def mariadb_position(self) -> MariadbGtidPosition:
         """The MariaDB GTID position at the end point of the recovery.
 
         The executed set is enough to compute it, because `recovery.ends` never chooses a point at
         which a sequence number has gone backwards.
         """
-        return Position.of(self._end.executed)
+        return MariadbGtidPosition.from_gtid_set(self._end.executed)
 
     @property
     def purged(self) -> GtidSet:
@@ -95,26 +95,26 @@ class PointInTimeState:
         return self._live().purged.intersect(executed) if is_held else executed
 
     @property
-    def given_up(self) -> GtidSet:
+    def accepted_lost_gtids(self) -> GtidSet:
         """The GTIDs that earlier sources had lost, with an operator's consent, before the
         recovery's end point.
 
         Later losses are left out, because the source of that time had lost nothing yet.
         """
         live, last = self._live(), self.file(self._end.ordinal)
-        given_up = live.given_up
+        given_up = live.accepted_lost_gtids
         if not given_up or last is None:
             return given_up
         first = next(row for row in live.files if row.epoch == last.epoch)
         return given_up.intersect(GtidSet.decode(live.previous_gtids(first)))
 
     @property
-    def visible(self) -> VisibleEnd:
+    def visible(self) -> ReadableBinlogEnd:
         """The recovery's end point, as the position up to which readers may read. It has no Raft
         log index, which is not known here.
         """
         file = self.file(self._end.ordinal)
-        return VisibleEnd(
+        return ReadableBinlogEnd(
             file=self._end.ordinal,
             file_name=file.name if file is not None else "",
             served_name=self._end.file,
@@ -134,8 +134,8 @@ class PointInTimeState:
         return self._live().source_uuids
 
     @property
-    def rising_names(self) -> MonotonicFileNames:
-        return self._live().rising_names
+    def monotonic_file_names(self) -> MonotonicFileNames:
+        return self._live().monotonic_file_names
 
     def file(self, ordinal: int) -> FileRow | None:
         if ordinal > self._end.ordinal:
@@ -149,7 +149,11 @@ class PointInTimeState:
         # if a purge has removed the file's beginning, because events that arrive after the
         # recovery's end point are hidden anyway.
         if self._file is None or self._file[:2] != (row.first_index, row.cut_position):
-            self._file = row.first_index, row.cut_position, _ended(row, self._end)
+            self._file = (
+                row.first_index,
+                row.cut_position,
+                _truncate_file_row_at_end(row, self._end),
+            )
         return self._file[2]
 
     def find_file_by_name(self, served_name: str) -> FileRow | None:
@@ -181,17 +185,17 @@ class PointInTimeLog:
         self._log = log
         self._end = end
         self._reached = reached
-        self._last: Row | None = None
+        self._last: IndexedBatchMetadata | None = None
         self.state = PointInTimeState(lambda: log.state, end)
 
     @property
-    def pacing(self) -> Pacing:
+    def pacing(self) -> BinlogReadThrottler:
         return self._log.pacing
 
-    def reading(self) -> AbstractContextManager[None]:
-        return self._log.reading()
+    def guard_long_read(self) -> AbstractContextManager[None]:
+        return self._log.guard_long_read()
 
-    async def wait_for_new_events(self, visible: VisibleEnd) -> None:
+    async def wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
         """Report that the reader has reached the recovery's end point, and wait for ever, because
         no event follows that point.
         """
@@ -201,15 +205,17 @@ class PointInTimeLog:
 
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
-    ) -> list[Row]:
+    ) -> list[IndexedBatchMetadata]:
         last = self._last
-        if last is not None and after_index + 1 == last.index and not last.joined_from:
+        if last is not None and after_index + 1 == last.index and not last.merged_from_index:
             await trio.lowlevel.checkpoint()
             return [last]
         rows = await self._log.read_rows(after_index, limit, join_after=join_after)
         return await self._truncate_rows_at_end(rows)
 
-    async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
+    async def find_row(
+        self, file: FileRow, position: int, *, joined: bool = False
+    ) -> IndexedBatchMetadata | None:
         row = self._log.state.file(file.ordinal)
         if row is None:
             return None
@@ -220,25 +226,27 @@ class PointInTimeLog:
         found = await self._log.find_row(row, position, joined=joined)
         return None if found is None else (await self._truncate_rows_at_end([found]))[0]
 
-    async def read_batch(self, row: Row) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
         return await self._log.read_batch(row)
 
     async def read_start(self, file: FileRow) -> ServedBatch:
         return await self._log.read_start(file)
 
-    def get_file_summary(self, file: FileRow) -> Summary | None:
+    def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None:
         return self._log.get_file_summary(file)
 
-    def stored(self, row: Row) -> PacketFile | None:
+    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None:
         return self._log.stored(row)
 
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._log.in_thread(function)
 
-    async def _truncate_rows_at_end(self, rows: Sequence[Row]) -> list[Row]:
+    async def _truncate_rows_at_end(
+        self, rows: Sequence[IndexedBatchMetadata]
+    ) -> list[IndexedBatchMetadata]:
         end = self._end.ordinal, self._end.position
-        kept = [each for each in rows if (each.row.file, each.row.start_position) < end]
-        if kept and (kept[-1].row.file, kept[-1].row.end_position) >= end:
+        kept = [each for each in rows if (each.batch_row.file, each.batch_row.start_position) < end]
+        if kept and (kept[-1].batch_row.file, kept[-1].batch_row.end_position) >= end:
             row, last = kept[-1], self._last
             if last is None or (last.first, last.index) != (row.first, row.index):
                 batch = await self._log.read_batch(row)

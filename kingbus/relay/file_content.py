@@ -18,7 +18,7 @@ from kingbus.relay.served_batch import (
     event_ends,
     extract_event_bytes,
 )
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
 from kingbus.relay.walk import FileWalk
 
 
@@ -73,7 +73,7 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
     """Read up to `size_max` bytes of a binlog file from `offset`, or return None if the file is not
     stored.
 
-    Raises PastEndError, PurgedWhileReadingError or InstallingError.
+    Raises PastEndError, PurgedWhileReadingError or SnapshotInstallingError.
     """
     found = log.state.find_file_by_name(name)
     if found is None:
@@ -113,7 +113,7 @@ class _ChunkReader:
         while at < stop:
             if (each := await walk.next_row()) is None:
                 raise self._purged_error()
-            at = await self._take(walk, each, at, start, stop)
+            at = await self._collect_bytes_from_batch(walk, each, at, start, stop)
         return await self._log.in_thread(self._join_event_bytes)
 
     def _join_event_bytes(self) -> bytes:
@@ -124,47 +124,52 @@ class _ChunkReader:
     def _purged_error(self) -> PurgedWhileReadingError:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
 
-    async def _find_row_at_position(self, position: int) -> Row:
+    async def _find_row_at_position(self, position: int) -> IndexedBatchMetadata:
         """Return the metadata of the batch of events in which the event that contains the binlog
         `position` begins. Raises PurgedWhileReadingError if that part of the file is no longer
         stored.
         """
         row = await self._log.find_row(self._file, position, joined=True)
-        if row is not None and row.row.begins_in_event:
-            row = await self._log.find_row(self._file, row.row.start_position)
-        if row is None or row.row.file != self._file.ordinal:
+        if row is not None and row.batch_row.begins_in_event:
+            row = await self._log.find_row(self._file, row.batch_row.start_position)
+        if row is None or row.batch_row.file != self._file.ordinal:
             raise self._purged_error()
         return row
 
-    async def _get_row_start_offset(self, row: Row) -> int:
+    async def _get_row_start_offset(self, row: IndexedBatchMetadata) -> int:
         """Return the offset in the binlog file at which a batch of events begins. At least one
         event must begin in that batch.
         """
-        position = row.row.start_position
-        if row.row.begins_in_event:
+        position = row.batch_row.start_position
+        if row.batch_row.begins_in_event:
             position = (await self._log.read_batch(row)).first_byte_position
         return _binlog_position_to_offset(self._file, position)
 
-    async def _take(self, walk: FileWalk, row: Row, at: int, start: int, stop: int) -> int:
+    async def _collect_bytes_from_batch(
+        self, walk: FileWalk, row: IndexedBatchMetadata, at: int, start: int, stop: int
+    ) -> int:
         """Collect the bytes between the file offsets `start` and `stop` from the batch of events
         that begins at offset `at`.
 
         Returns the offset at which the batch ends.
         """
-        inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
+        inside = (
+            row.batch_row.begins_in_event
+            and row.batch_row.start_position == row.batch_row.end_position
+        )
         if inside:
             # This batch holds only a middle piece of one large event, so its binlog positions do
             # not show its length. Compute its end from its size, and do not read it if it lies
             # before the requested range.
-            end = at + row.row.bytes - PACKET_HEADER_BYTES * row.row.packets
+            end = at + row.batch_row.bytes - PACKET_HEADER_BYTES * row.batch_row.packets
             if end <= start:
                 return end
-        batch = await walk.batch(row)
+        batch = await walk.read_batch(row)
         # Keep only the packets with the requested bytes, because a merged batch may reach far
         # beyond them.
-        ends = at + event_ends(batch, row.row.packets)
+        ends = at + event_ends(batch, row.batch_row.packets)
         first, last = ends.searchsorted((start + 1, stop)).tolist()
-        packets = slice(first, min(last + 1, row.row.packets))
+        packets = slice(first, min(last + 1, row.batch_row.packets))
         if packets.start < packets.stop:
             at = int(ends[first - 1]) if first else at
             self._parts.append((batch, packets, slice(max(start - at, 0), stop - at)))

@@ -6,11 +6,11 @@ A reader that starts at a file and position needs them to continue by GTID later
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, split_domain_server_key
 from kingbus.binlog.mariadb_order import last_sequence_by_server, mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_rows import Row, decode_cached_gtid_set
+from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
 from kingbus.relay.walk import FileWalk
 
 ENTRIES: Final = 512
@@ -21,7 +21,7 @@ Each further round reads eight times as many.
 
 async def find_gtid_position_before(
     log: ChannelLog, file: FileRow, position: int
-) -> Position | None:
+) -> MariadbGtidPosition | None:
     """Return the last GTID of each MariaDB domain among the transactions that begin before
     `position`.
 
@@ -34,9 +34,9 @@ async def find_gtid_position_before(
     begun = mariadb_position_at_end(before, file.fallen).last
     row = await log.find_row(file, position)
     if row is None:
-        return Position(begun)
+        return MariadbGtidPosition(begun)
     if (
-        position < row.row.end_position
+        position < row.batch_row.end_position
         and (await log.read_batch(row)).find_packet_at_position(position) is None
     ):
         return None
@@ -52,7 +52,7 @@ async def find_gtid_position_before(
     while domains - found.keys() and first > file.first_index:
         first, entries = max(first - entries, file.first_index), 8 * entries
         found = await _find_last_gtid_per_domain(FileWalk(log, file, first=first, end=position))
-    return Position({**begun, **found})
+    return MariadbGtidPosition({**begun, **found})
 
 
 async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int]]:
@@ -62,11 +62,13 @@ async def _find_last_gtid_per_domain(walk: FileWalk) -> dict[int, tuple[int, int
     The last batch of each domain is read, because the GTID set in a batch's metadata does not show
     the order of different servers' transactions.
     """
-    newest: dict[int, Row] = {}
+    newest: dict[int, IndexedBatchMetadata] = {}
     while (row := await walk.next_row()) is not None:
-        newest |= dict.fromkeys(Position.of(decode_cached_gtid_set(row.row.gtids)).last, row)
+        newest |= dict.fromkeys(
+            MariadbGtidPosition.from_gtid_set(decode_cached_gtid_set(row.batch_row.gtids)).last, row
+        )
     found = {}
     for domain, row in newest.items():
-        runs = (await walk.batch(row)).list_gtid_ranges_before(row.row.packets)
-        found[domain] = Position({}).after(runs).last[domain]
+        runs = (await walk.read_batch(row)).list_gtid_ranges_before(row.batch_row.packets)
+        found[domain] = MariadbGtidPosition({}).after(runs).last[domain]
     return found

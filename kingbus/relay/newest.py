@@ -28,19 +28,19 @@ async def newest_transaction(log: ReadableBinlog) -> NewestTransaction | None:
     """
     for file in log.state.files[::-1]:
         row = await log.find_row(file, file.end_position)
-        end = 0 if row is None else row.row.end_position
-        while row is not None and row.row.first_transaction >= row.row.packets:
-            row = await log.find_row(file, row.row.start_position - 1)
+        end = 0 if row is None else row.batch_row.end_position
+        while row is not None and row.batch_row.first_transaction >= row.batch_row.packets:
+            row = await log.find_row(file, row.batch_row.start_position - 1)
         if row is None:
             continue
         batch = await log.read_batch(row)
         starts = batch.transaction_packets
-        packet = int(starts[starts < row.row.packets][-1])
+        packet = int(starts[starts < row.batch_row.packets][-1])
         gtid = batch.transaction_before(packet + 1)
         return NewestTransaction(
             file=file.served_name,
             position=batch.position_of(packet),
-            end=max(end, row.row.end_position),
+            end=max(end, row.batch_row.end_position),
             gtid=format_gtid(*gtid) if gtid is not None and gtid[0] else "",
         )
     return None

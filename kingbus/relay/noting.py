@@ -22,17 +22,17 @@ from kingbus.log import get_logger
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Span
 from kingbus.raft.errors import CompactedError, UnavailableError
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.contents import Contents, summarize_batch_contents
+from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ServedState
-from kingbus.relay.spans.layout import Layout
-from kingbus.relay.spans.reading import SpanEntries, SpanReader, SpanRows
+from kingbus.relay.spans.layout import SpanPacketLayout
+from kingbus.relay.spans.reading import SpanEntryReader, SpanMetadataStore, SpanReader
 from kingbus.relay.spans.runs import (
     IndexedRow,
+    can_merge_with_previous,
     can_span_grow,
-    continues,
     group_mergeable_rows,
-    join,
+    merge_batch_rows,
 )
 from kingbus.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 
@@ -61,7 +61,7 @@ per second. Entries are large at that rate, and the processor is needed to store
 _log = get_logger("replication")
 
 
-class SpanSummaryStore(SpanRows, Protocol):
+class SpanSummaryStore(SpanMetadataStore, Protocol):
     """The database methods that are needed to store summaries of spans (groups of small Raft log
     entries that are read at once).
     """
@@ -71,12 +71,12 @@ class SpanSummaryStore(SpanRows, Protocol):
     ) -> None: ...
 
 
-class SpanSummaryLog(SpanEntries, Protocol):
+class SpanSummaryLog(SpanEntryReader, Protocol):
     """The Raft log's methods that are needed to read a group of small entries and to encrypt their
     summary.
     """
 
-    def seal_note(self, data: bytes) -> bytes: ...
+    def encrypt_span_summary(self, data: bytes) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,22 +90,22 @@ class _SpanDraft:
     first: int
     last: int
     row: BatchRow
-    is_whole: bool = False
-    layout: Layout | None = None
-    contents: Contents | None = None
+    has_only_whole_transactions: bool = False
+    layout: SpanPacketLayout | None = None
+    contents: BinlogContentSummary | None = None
 
 
 @dataclass(slots=True, kw_only=True)
-class _Progress:
+class _SummaryProgress:
     """How far a replication channel's log has been summarized: up to Raft log entry `index`, which
-    ends at `place` (file ordinal, binlog position).
+    ends at `file_and_position` (file ordinal, binlog position).
     """
 
     state: ServedState
     index: int = 0
-    place: tuple[int, int] = (0, 0)
-    newest: _SpanDraft | None = None
-    stored_last: int = 0
+    file_and_position: tuple[int, int] = (0, 0)
+    newest_span: _SpanDraft | None = None
+    stored_span_last_index: int = 0
     """The last Raft log index that the stored summary of the newest group of entries covers, or 0
     if that summary has not been stored.
     """
@@ -132,7 +132,7 @@ class SpanSummaryBuilder:
         self._log = log
         self._reader = SpanReader(database, log)
         self._may_write = may_write
-        self._progress: dict[int, _Progress] = {}
+        self._progress: dict[int, _SummaryProgress] = {}
         self._failure = ""
 
     async def run(self) -> None:
@@ -146,14 +146,18 @@ class SpanSummaryBuilder:
         while True:
             until, backlog = next_aligned_time(POLL_SECONDS), self._count_backlog_bytes()
             while (
-                pacing.growth() < HIGH_LOAD_BYTES_PER_SECOND
+                pacing.growth_bytes_per_second() < HIGH_LOAD_BYTES_PER_SECOND
                 and (began := trio.current_time()) < until
             ):
-                is_live = pacing.growth() > 0 and backlog < SMALL_BACKLOG_BYTES_MAX
+                is_live = pacing.growth_bytes_per_second() > 0 and backlog < SMALL_BACKLOG_BYTES_MAX
                 if not (size := await self.step(parts=BUSY_STEP_SIZE_DIVISOR if is_live else 1)):
                     break
-                await (pacing.follow if is_live else pacing.rest)(began, size)
-            metrics.UNNOTED_BYTES.set(self._count_backlog_bytes())
+                await (
+                    pacing.pause_to_match_log_growth
+                    if is_live
+                    else pacing.pause_after_background_step
+                )(began, size)
+            metrics.UNSUMMARIZED_BINLOG_BYTES.set(self._count_backlog_bytes())
             await trio.sleep_until(until)
 
     def _count_backlog_bytes(self) -> int:
@@ -205,8 +209,8 @@ class SpanSummaryBuilder:
             return 0
         newest = drafts[-1]
         size = sum(draft.row.bytes for draft in drafts)
-        if progress.newest is not None and progress.newest.first == drafts[0].first:
-            size -= progress.newest.row.bytes
+        if progress.newest_span is not None and progress.newest_span.first == drafts[0].first:
+            size -= progress.newest_span.row.bytes
         # Estimate the bytes that remain to be summarized. Assume none if this step did not reach
         # its size limit: any remaining bytes may belong to the newest Raft log entry, which cannot
         # be summarized yet.
@@ -224,16 +228,24 @@ class SpanSummaryBuilder:
         if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
             return 0
         if notes:
-            self._database.write_spans(number, notes, replaces=progress.stored_last)
-            progress.stored_last = newest.last if due[-1] is newest else 0
-        progress.index, progress.place = newest.last, (newest.row.file, newest.row.end_position)
-        progress.newest = newest if newest.layout is not None else None
-        if progress.newest is None:
-            progress.stored_last = 0
+            self._database.write_spans(number, notes, replaces=progress.stored_span_last_index)
+            progress.stored_span_last_index = newest.last if due[-1] is newest else 0
+        progress.index, progress.file_and_position = (
+            newest.last,
+            (newest.row.file, newest.row.end_position),
+        )
+        progress.newest_span = newest if newest.layout is not None else None
+        if progress.newest_span is None:
+            progress.stored_span_last_index = 0
         return size
 
     def _build_drafts(
-        self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int], parts: int
+        self,
+        number: int,
+        progress: _SummaryProgress,
+        visible: int,
+        crc: Mapping[int, int],
+        parts: int,
     ) -> list[_SpanDraft]:
         """Group the next Raft log entries into spans that can be read at once, and summarize each
         span. This call blocks.
@@ -245,7 +257,7 @@ class SpanSummaryBuilder:
         count = bisect_left(sizes, SUMMARY_BYTES_PER_STEP // parts) + 1
         rows = [each for each in rows[: count + 1] if each[0] <= visible]
         rows_after = dict(zip((index for index, _ in rows), rows[1:], strict=False))
-        drafts = [] if progress.newest is None else [progress.newest]
+        drafts = [] if progress.newest_span is None else [progress.newest_span]
         after, size = progress.index, 0
         for run, is_small in group_mergeable_rows(rows):
             if run[0][1].file not in crc:
@@ -264,7 +276,7 @@ class SpanSummaryBuilder:
                 # Record the damaged entries as a group without a list of tables. Readers that need
                 # the entries will find the damage themselves, and other readers can skip them.
                 self._log_read_error_once(error)
-                row = join([each for _, each in run]) if is_small else run[0][1]
+                row = merge_batch_rows([each for _, each in run]) if is_small else run[0][1]
                 drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
             after, size = run[-1][0], size + sum([row.bytes for _, row in run])
         return drafts if size else []
@@ -280,7 +292,9 @@ class SpanSummaryBuilder:
             first=index,
             last=index,
             row=row,
-            is_whole=not (row.begins_in_transaction or following[1].begins_in_transaction),
+            has_only_whole_transactions=not (
+                row.begins_in_transaction or following[1].begins_in_transaction
+            ),
             contents=summarize_batch_contents(batch, row.packets, has_checksums=has_checksums),
         )
 
@@ -293,15 +307,15 @@ class SpanSummaryBuilder:
         `newest` holds that span, or is empty. Returns the spans that replace it.
         """
         indexes, rows = zip(*run, strict=True)
-        layout, packets = self._reader.join(indexes)
-        batch, first = layout.batch(packets), indexes[0]
+        layout, packets = self._reader.read_and_merge_entries(indexes)
+        batch, first = layout.build_merged_batch(packets), indexes[0]
         contents = summarize_batch_contents(batch, batch.count, has_checksums=has_checksums)
         for before in newest:
             if before.layout is None or before.contents is None:
                 break
-            if can_span_grow(before.row.bytes, before.first, indexes[-1]) and continues(
-                before.row, rows[0]
-            ):
+            if can_span_grow(
+                before.row.bytes, before.first, indexes[-1]
+            ) and can_merge_with_previous(before.row, rows[0]):
                 newest, after, first = [], before.after, before.first
                 rows, layout = (
                     (before.row, *rows),
@@ -312,8 +326,8 @@ class SpanSummaryBuilder:
             after=after,
             first=first,
             last=indexes[-1],
-            row=join(rows) if len(rows) > 1 else rows[0],
-            is_whole=True,
+            row=merge_batch_rows(rows) if len(rows) > 1 else rows[0],
+            has_only_whole_transactions=True,
             layout=layout,
             contents=contents,
         )
@@ -330,10 +344,10 @@ class SpanSummaryBuilder:
                 first_index=draft.first,
                 last_index=draft.last,
                 row=draft.row,
-                is_whole=draft.is_whole,
+                is_whole=draft.has_only_whole_transactions,
             )
             if draft.contents is not None:
-                note.contents = self._log.seal_note(draft.contents.encode())
+                note.contents = self._log.encrypt_span_summary(draft.contents.encode())
             layout = draft.layout if draft.first < draft.last else None
             notes.append((note, b"" if layout is None else layout.encode()))
         return notes
@@ -355,32 +369,35 @@ def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
     return rows <= rows_min and size < SUMMARY_BYTES_PER_STEP
 
 
-def _progress_from_last_span(state: ServedState, last: Span | None) -> _Progress:
+def _progress_from_last_span(state: ServedState, last: Span | None) -> _SummaryProgress:
     if last is None:
-        return _Progress(state=state)
-    return _Progress(
-        state=state, index=last.last_index, place=(last.row.file, last.row.end_position)
+        return _SummaryProgress(state=state)
+    return _SummaryProgress(
+        state=state, index=last.last_index, file_and_position=(last.row.file, last.row.end_position)
     )
 
 
-def _skip_purged_rows(progress: _Progress) -> None:
+def _skip_purged_rows(progress: _SummaryProgress) -> None:
     """Move the progress of summarizing to the oldest stored binlog file, if a purge has removed
     entries that were not summarized yet.
     """
     file = progress.state.files[0]
-    first = progress.index + 1 if progress.newest is None else progress.newest.first
+    first = progress.index + 1 if progress.newest_span is None else progress.newest_span.first
     if first < file.first_index:
-        progress.index, progress.place = file.first_index - 1, (file.ordinal, file.cut_position)
-        progress.newest, progress.stored_last = None, 0
+        progress.index, progress.file_and_position = (
+            file.first_index - 1,
+            (file.ordinal, file.cut_position),
+        )
+        progress.newest_span, progress.stored_span_last_index = None, 0
 
 
-def _list_unsummarized_files(progress: _Progress) -> Sequence[FileRow]:
+def _list_unsummarized_files(progress: _SummaryProgress) -> Sequence[FileRow]:
     files = progress.state.files
-    return files[max(progress.place[0] - files[0].ordinal, 0) :] if files else []
+    return files[max(progress.file_and_position[0] - files[0].ordinal, 0) :] if files else []
 
 
-def _count_unsummarized_bytes(progress: _Progress) -> int:
-    ordinal, position = progress.place
+def _count_unsummarized_bytes(progress: _SummaryProgress) -> int:
+    ordinal, position = progress.file_and_position
     size = 0
     for file in _list_unsummarized_files(progress):
         start = position if file.ordinal == ordinal else 0

@@ -51,7 +51,7 @@ def compute_pause_seconds(worked: float, *, size: int = 0, growth: float = 0) ->
     return max(min(PAUSE_TO_WORK_RATIO * worked, PAUSE_SECONDS_MAX, spare), 0)
 
 
-class Pacing:
+class BinlogReadThrottler:
     """Throttles the log's readers and background work on a node, so that they do not delay
     semi-sync commits. Use it only on the event loop.
     """
@@ -67,7 +67,7 @@ class Pacing:
         self._measured = -math.inf, 0
         self._growth = 0.0
 
-    def growth(self) -> float:
+    def growth_bytes_per_second(self) -> float:
         """Return the log's recent growth rate, in applied bytes per second."""
         now, (then, applied) = trio.current_time(), self._measured
         if now - then >= GROWTH_RATE_WINDOW_SECONDS:
@@ -75,25 +75,25 @@ class Pacing:
             self._measured = now, self.applied_bytes
         return self._growth
 
-    async def rest(self, began: float, size: int) -> None:
+    async def pause_after_background_step(self, began: float, size: int) -> None:
         """Pause after a step of background work that began at `began` and covered `size` bytes, if
         the log is growing.
         """
-        if growth := self.growth():
+        if growth := self.growth_bytes_per_second():
             await trio.sleep(
                 compute_pause_seconds(trio.current_time() - began, size=size, growth=growth)
             )
 
-    async def follow(self, began: float, size: int) -> None:
+    async def pause_to_match_log_growth(self, began: float, size: int) -> None:
         """Pause after a step of background work at the end of the log, so that its steps are spread
         evenly.
         """
-        if growth := self.growth():
+        if growth := self.growth_bytes_per_second():
             await trio.sleep_until(
                 began + min(size / (CAUGHT_UP_SPEED_RATIO * growth), PAUSE_SECONDS_MAX)
             )
 
-    def reader(self, *, free_bytes: int = 0) -> "ReaderThrottle":
+    def create_reader_throttle(self, *, free_bytes: int = 0) -> "ReaderThrottle":
         """Create the pacing state of a new reader, which may read its first `free_bytes` without
         waiting.
         """
@@ -108,7 +108,7 @@ class Pacing:
             max(now, self._next_at) + PAUSE_TO_WORK_RATIO * seconds, now + PAUSE_SECONDS_MAX
         )
 
-    async def turn(self, size: int) -> None:
+    async def wait_for_turn_to_read(self, size: int) -> None:
         """Wait in the queue of readers until this reader may read `size` bytes."""
         async with self._turns:
             latest = trio.current_time() + PAUSE_SECONDS_MAX
@@ -125,7 +125,7 @@ class ReaderThrottle:
     credit is used up.
     """
 
-    def __init__(self, pacing: Pacing, free_bytes: int) -> None:
+    def __init__(self, pacing: BinlogReadThrottler, free_bytes: int) -> None:
         self._pacing = pacing
         self._credit: float = free_bytes
         self._applied_bytes = pacing.applied_bytes
@@ -142,7 +142,7 @@ class ReaderThrottle:
         if self._credit >= size:
             self._credit -= size
         elif trio.current_time() < self._quiet_at and self._pacing.are_commits_waiting():
-            await self._pacing.turn(size)
+            await self._pacing.wait_for_turn_to_read(size)
             self._add_credit(math.inf)
 
     def _add_credit(self, credit_max: float) -> None:

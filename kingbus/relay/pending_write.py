@@ -6,8 +6,8 @@ from kingbus.pb.command_pb2 import Channel
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.state.changes import Changes
-from kingbus.storage.state_store import StateWrite
+from kingbus.state.changes import CommandResult
+from kingbus.storage.state_store import StateDatabaseWrite
 
 
 class PendingWrite:
@@ -36,7 +36,7 @@ class PendingWrite:
         # Raft log entry may remove a channel.
         self.removed: Channel | None = None
 
-    def of(self, channel: int) -> "PendingWrite":
+    def get_write_for_channel(self, channel: int) -> "PendingWrite":
         """Return the object that collects the pending database changes of the replication channel
         number `channel`, creating it if necessary. For the default channel (0), that is this
         object.
@@ -45,11 +45,11 @@ class PendingWrite:
             return self
         return self.others.setdefault(channel, PendingWrite())
 
-    def note(self, changes: Changes) -> None:
+    def add_command_changes(self, changes: CommandResult) -> None:
         """Add the database changes from applying one Raft log command to this pending write."""
-        self.deleted = changes.deleted_batches
-        if changes.truncated_batch is not None:
-            index, row = changes.truncated_batch
+        self.deleted = changes.deleted_batch_indexes
+        if changes.truncated_batch_row is not None:
+            index, row = changes.truncated_batch_row
             self.rows[index] = row
         if changes.batch_row is not None:
             self.rows[changes.index] = changes.batch_row
@@ -60,17 +60,17 @@ class PendingWrite:
             ordinal, start = changes.start
             self.starts[ordinal] = start
         self.wants_checkpoint = changes.checkpoint
-        self.checkpoint_due = changes.checkpoint_due
+        self.checkpoint_due = changes.should_save_state_soon
         self.removed = changes.removed_channel
 
     @property
-    def holds(self) -> bool:
+    def has_row_changes(self) -> bool:
         """Whether this pending database write adds or deletes any metadata of binlog files or event
         batches, and does not only advance the applied Raft log index.
         """
         return bool(self.rows or self.files or self.deleted or self.deleted_files)
 
-    def takes(self, other: "PendingWrite") -> bool:
+    def can_merge_with(self, other: "PendingWrite") -> bool:
         """Return whether the later changes in `other` can be stored in the same database write as
         these changes.
 
@@ -78,11 +78,11 @@ class PendingWrite:
         already changes some. A channel's removal must come first in its write.
         """
         deletes = other.deleted or other.deleted_files
-        return not (self.holds and deletes) and not (self.applied and other.removed)
+        return not (self.has_row_changes and deletes) and not (self.applied and other.removed)
 
-    def take(self, other: "PendingWrite") -> None:
+    def merge_later_changes(self, other: "PendingWrite") -> None:
         """Add the database changes `other`, which come from later Raft log entries, to this pending
-        write. The caller must have checked `takes`.
+        write. The caller must have checked `can_merge_with`.
         """
         self.applied, self.term = other.applied, other.term
         self.rows.update(other.rows)
@@ -101,10 +101,12 @@ class PendingWrite:
         *,
         checkpoint: StateRecord | None = None,
         members: Members | None = None,
-        others: Sequence[StateWrite] = (),
-    ) -> StateWrite:
-        """Build the `StateWrite` for the database. `others` are the changes of other channels."""
-        return StateWrite(
+        others: Sequence[StateDatabaseWrite] = (),
+    ) -> StateDatabaseWrite:
+        """Build the `StateDatabaseWrite` for the database. `others` are the changes of other
+        channels.
+        """
+        return StateDatabaseWrite(
             applied=self.applied,
             term=self.term,
             channel=channel,
@@ -115,6 +117,6 @@ class PendingWrite:
             starts=list(self.starts.items()),
             checkpoint=checkpoint,
             members=members,
-            others=others,
+            other_channel_writes=others,
             removed_channel=self.removed.number if self.removed is not None else 0,
         )

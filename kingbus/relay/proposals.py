@@ -67,7 +67,9 @@ class Node(Proposer, Protocol):
         """
         ...
 
-    def propose_steady(self, data: bytes, settled: Callable[[Proposal], None]) -> Proposal | None:
+    def propose_on_fast_path(
+        self, data: bytes, settled: Callable[[Proposal], None]
+    ) -> Proposal | None:
         """Propose `data` as a Raft log entry on the fast path, without waiting. Return None, with
         nothing changed, if the caller must use `propose` instead.
 

@@ -8,8 +8,9 @@ Each channel is read through a `ChannelLog`. The changes that one run of entries
 channels are one write. There is one applied index, and all checkpoints are written together; see
 decisions/0027-channels.md.
 
-The steady path (`apply_steady`, `serve_steady`, `flush`) handles the usual event batch. It produces
-the same state and rows, but defers the write, and serves waiting dumps without waking a task.
+The steady path (`try_apply_on_fast_path`, `deliver_fast_path_batches`, `flush`) handles the usual
+event batch. It produces the same state and rows, but defers the write, and serves waiting dumps
+without waking a task.
 """
 
 from collections import deque
@@ -24,26 +25,36 @@ import trio
 from kingbus.broadcast import Broadcast
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.log import get_logger
-from kingbus.node.machine import AppliedBatch, Runner
+from kingbus.node.machine import AppliedBatch, ThreadRunner
 from kingbus.pb.command_pb2 import Channel, Command
 from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.types import Entry, EntryType
-from kingbus.relay.channel_log import BatchRows, ChannelLog, EntryFiles, PacketLog
+from kingbus.relay.channel_log import (
+    BatchMetadataStore,
+    ChannelLog,
+    EntryFileLocator,
+    RaftEntryReader,
+)
 from kingbus.relay.pending_write import PendingWrite
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     SHARED_BYTES,
-    SharedBatches,
+    SharedBatchCache,
 )
 from kingbus.state.batches import compress_closed_file_gtids
 from kingbus.state.changes import ALREADY_APPLIED
-from kingbus.state.command import MalformedCommandError, decode, decode_steady, get_command_channel
+from kingbus.state.command import (
+    MalformedCommandError,
+    decode,
+    get_command_channel,
+    try_decode_event_batch,
+)
 from kingbus.state.packed_sets import PACKED_FROM_BYTES
-from kingbus.state.records import CHANNELS_VERSION
+from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
-from kingbus.state.steady_batches import SteadyBatch, try_apply_batch_fast
-from kingbus.storage.state_store import StateWrite
+from kingbus.state.steady_batches import AppliedEventBatch, try_apply_batch_fast
+from kingbus.storage.state_store import StateDatabaseWrite
 
 CHECKPOINT_BYTES: Final = 64 << 20
 """The relay state is saved (a checkpoint) at the latest after this many bytes were applied. A
@@ -106,15 +117,15 @@ class RelayLoadError(KingbusError):
     hint = REPLACE_MEMBER_ADVICE
 
 
-class Database(BatchRows, Protocol):
+class RelayStateDatabase(BatchMetadataStore, Protocol):
     """The methods of the node's state database (`StateStore`) that are needed to load the relay
     state at startup, and to store the results of applying Raft log entries.
     """
 
     @property
     def path(self) -> Path: ...
-    def write(self, changes: StateWrite) -> None: ...
-    def defer(self, channel: int, index: int, term: int, row: BatchRow) -> None: ...
+    def write(self, changes: StateDatabaseWrite) -> None: ...
+    def buffer_batch_row(self, channel: int, index: int, term: int, row: BatchRow) -> None: ...
     def write_deferred(self) -> None: ...
     def applied(self) -> int: ...
     def checkpoint(self, channel: int = 0) -> StateRecord | None: ...
@@ -122,14 +133,14 @@ class Database(BatchRows, Protocol):
     def named_channels(self) -> list[int]: ...
 
 
-class Log(PacketLog, Protocol):
-    """The methods for reading the Raft log that `Relays` needs."""
+class RaftLogReader(RaftEntryReader, Protocol):
+    """The methods for reading the Raft log that `RelayStateMachine` needs."""
 
     def first_index(self) -> int: ...
     def last_index(self) -> int: ...
 
 
-class Relays:
+class RelayStateMachine:
     """The node's Raft state machine: applies committed log entries to the stored binlog and state
     of every replication channel. Implements `node.machine.StateMachine`.
 
@@ -139,11 +150,11 @@ class Relays:
     def __init__(
         self,
         *,
-        database: Database,
-        log: Log,
-        runner: Runner,
+        database: RelayStateDatabase,
+        log: RaftLogReader,
+        runner: ThreadRunner,
         state: RelayState,
-        files: EntryFiles | None = None,
+        files: EntryFileLocator | None = None,
     ) -> None:
         self.default = ChannelLog(
             database=database, log=log, runner=runner, state=state, files=files
@@ -173,18 +184,18 @@ class Relays:
         self._digest_made = Broadcast()
         # This holds each channel's newest batch of events that was applied on the fast path but not
         # yet handed to readers.
-        self._unserved: dict[ChannelLog, SteadyBatch] = {}
+        self._unserved: dict[ChannelLog, AppliedEventBatch] = {}
         self._is_installing = False
 
     @classmethod
     def load(
         cls,
         *,
-        database: Database,
-        log: Log,
-        runner: Runner,
-        files: EntryFiles | None = None,
-    ) -> "Relays":
+        database: RelayStateDatabase,
+        log: RaftLogReader,
+        runner: ThreadRunner,
+        files: EntryFileLocator | None = None,
+    ) -> "RelayStateMachine":
         """Restore the relays as of the stored applied index. This call blocks while it reads up to
         64 MiB of log.
 
@@ -206,7 +217,7 @@ class Relays:
             )
         relays = cls(database=database, log=log, runner=runner, state=state, files=files)
         relays._applied = at
-        if record is not None and record.version >= CHANNELS_VERSION:
+        if record is not None and record.version >= MIN_VERSION_FOR_NAMED_CHANNELS:
             relays._load_channels()
         relays._replay_after_checkpoint(applied)
         return relays
@@ -220,14 +231,16 @@ class Relays:
             record = self._state_store.checkpoint(number)
             if record is not None:
                 state = RelayState.from_record(record, self._state_store.file_rows(number))
-                self.channels[number] = self.default.beside(state)
+                self.channels[number] = self.default.create_log_for_other_channel(state)
         self._create_missing_channels()
 
     def _create_missing_channels(self) -> None:
         self._followed = self.state.channels
         for number in self._followed.values():
             if number not in self.channels:
-                self.channels[number] = self.default.beside(RelayState(channel=number))
+                self.channels[number] = self.default.create_log_for_other_channel(
+                    RelayState(channel=number)
+                )
 
     def _remove_channel(self, gone: Channel) -> None:
         self._unsaved.discard(gone.number)
@@ -268,8 +281,8 @@ class Relays:
                 channel, decoded = self._route_entry(entry)
                 run = PendingWrite()
                 _apply_entry(channel.state, run, entry, decoded)
-                channel.remember(run)
-                self._note_applied(channel, entry.index, run)
+                channel.cache_applied_batches(run)
+                self._update_channels_after_entry(channel, entry.index, run)
 
     def _route_entry(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
         """Decode an entry, and return the channel that applies it together with its command.
@@ -282,13 +295,15 @@ class Relays:
         channel = self.channels.get(number)
         return (self.default, None) if channel is None else (channel, decoded)
 
-    def _note_applied(self, channel: ChannelLog, index: int, run: PendingWrite) -> None:
+    def _update_channels_after_entry(
+        self, channel: ChannelLog, index: int, run: PendingWrite
+    ) -> None:
         self._applied = index
         if run.removed is not None:
             self._remove_channel(run.removed)
         if channel is not self.default:
             self._unsaved.add(channel.state.channel)
-            self.state.skip(index)
+            self.state.skip_log_entry(index)
         elif self.state.channels is not self._followed:
             self._create_missing_channels()
 
@@ -314,40 +329,40 @@ class Relays:
         for entry in batch.entries:
             assert entry.index == self._applied + 1, (entry.index, self._applied)
             channel, decoded = self._route_entry(entry)
-            part = run.of(channel.state.channel)
+            part = run.get_write_for_channel(channel.state.channel)
             removes = decoded is not None and decoded[0].HasField("channel_removal")
-            holds = bool(run.applied) if removes else part.holds
+            holds = bool(run.applied) if removes else part.has_row_changes
             if holds and decoded is not None and _may_delete_rows(channel.state, decoded[0]):
                 # Start a new write for this entry, because a write deletes before it puts. A crash
                 # may leave only the first of the two writes, so the first must be complete by
                 # itself.
                 self._write_changes(run, batch.members)
                 run = PendingWrite()
-                part = run.of(channel.state.channel)
+                part = run.get_write_for_channel(channel.state.channel)
             next_run = PendingWrite()
             _apply_entry(channel.state, next_run, entry, decoded)
-            self._note_applied(channel, entry.index, next_run)
+            self._update_channels_after_entry(channel, entry.index, next_run)
             is_configured |= next_run.configures
             if self._digests and entry.index in self._digests:
                 self._make_digest(entry.index)
-            assert part.takes(next_run)
-            part.take(next_run)
+            assert part.can_merge_with(next_run)
+            part.merge_later_changes(next_run)
             run.applied, run.term = entry.index, entry.term
             self._bytes_since_checkpoint += len(entry.data)
             self._entries_since_checkpoint += 1
         self._write_changes(run, batch.members)
         for channel, visible in before:
             if channel.state.visible != visible:
-                channel.wake()
+                channel.wake_waiting_readers()
         if is_configured:
-            self.notify()
+            self.notify_config_watchers()
 
-    def apply_steady(self, entry: Entry) -> bool:
+    def try_apply_on_fast_path(self, entry: Entry) -> bool:
         """Apply a Raft log entry with one ordinary batch of binlog events on the fast path,
         deferring the database write.
 
         Returns False, with nothing changed, if the entry needs `apply`. Call this only while the
-        database may be written, and call `serve_steady` afterwards.
+        database may be written, and call `deliver_fast_path_batches` afterwards.
         """
         index, size = entry.index, len(entry.data)
         if (
@@ -358,7 +373,7 @@ class Relays:
             or index in self._digests
             or self._entries_since_checkpoint + 1 >= CHECKPOINT_ENTRIES
             or self._bytes_since_checkpoint + size >= CHECKPOINT_BYTES
-            or (decoded := decode_steady(entry.data)) is None
+            or (decoded := try_decode_event_batch(entry.data)) is None
         ):
             return False
         meta, packets = decoded
@@ -374,23 +389,23 @@ class Relays:
         self._bytes_since_checkpoint += size
         if number:
             self._unsaved.add(number)
-            self.default.state.skip(index)
-        self._state_store.defer(number, index, entry.term, batch.row)
+            self.default.state.skip_log_entry(index)
+        self._state_store.buffer_batch_row(number, index, entry.term, batch.row)
         channel.cache_single_batch(entry, batch)
         self._unserved[channel] = batch
         return True
 
-    def serve_steady(self) -> None:
-        """Hand the batches of binlog events that `apply_steady` has applied to the replicas and
-        other readers that are waiting.
+    def deliver_fast_path_batches(self) -> None:
+        """Hand the batches of binlog events that `try_apply_on_fast_path` has applied to the
+        replicas and other readers that are waiting.
         """
         unserved, self._unserved = self._unserved, {}
         for channel in unserved:
-            channel.serve_steady(unserved[channel])
+            channel.deliver_fast_path_batch(unserved[channel])
 
-    def flush(self) -> None:
-        """Write to the database the metadata that the fast path (`apply_steady`) has buffered in
-        memory. Raises FatalStorageError.
+    def flush_deferred_writes(self) -> None:
+        """Write to the database the metadata that the fast path (`try_apply_on_fast_path`) has
+        buffered in memory. Raises FatalStorageError.
         """
         self._state_store.write_deferred()
 
@@ -428,11 +443,11 @@ class Relays:
     @property
     def changed(self) -> trio.Event:
         """An event that is set when this node next applies a change of the cluster's configuration,
-        or when `notify` is called for another reason such as a new leader.
+        or when `notify_config_watchers` is called for another reason such as a new leader.
         """
         return self._changed.next_change()
 
-    def notify(self) -> None:
+    def notify_config_watchers(self) -> None:
         """Wake all tasks that are waiting for a change of the cluster's configuration (`changed`).
 
         This is also called for changes that are not in the Raft log, such as the election of a new
@@ -470,7 +485,7 @@ class Relays:
             return own
         whole = sha256(own.encode())
         for _, channel in sorted(self.channels.items())[1:]:
-            channel.state.skip(self._applied)
+            channel.state.skip_log_entry(self._applied)
             whole.update(channel.state.digest().encode())
         return whole.hexdigest()
 
@@ -493,7 +508,7 @@ class Relays:
         known = max((index for index in members if index <= run.applied), default=0)
         writes = []
         for number in sorted(run.others.keys() | others.keys()):
-            part = run.of(number)
+            part = run.get_write_for_channel(number)
             part.applied = run.applied
             writes.append(part.build_state_write(number, checkpoint=others.get(number)))
         self._state_store.write(
@@ -501,9 +516,9 @@ class Relays:
                 0, checkpoint=checkpoint, members=members.get(known), others=writes
             )
         )
-        self.default.remember(run)
+        self.default.cache_applied_batches(run)
         for number, part in run.others.items():
-            self.channels[number].remember(part)
+            self.channels[number].cache_applied_batches(part)
 
     def _is_checkpoint_due(self, parts: Iterable[PendingWrite]) -> bool:
         return (
@@ -522,7 +537,8 @@ class Relays:
         heavy = [
             state
             for state in (self.channels[each].state for each in (0, *run.others))
-            if run.of(state.channel).files and state.executed.interval_count >= HEAVY_INTERVALS
+            if run.get_write_for_channel(state.channel).files
+            and state.executed.interval_count >= HEAVY_INTERVALS
         ]
         self._postponed.extend(partial(compress_closed_file_gtids, state) for state in heavy)
         return bool(heavy)
@@ -532,7 +548,7 @@ class Relays:
         """Whether `apply` has left work for later iterations of the event loop."""
         return bool(self._postponed)
 
-    def do_postponed(self) -> None:
+    def run_one_postponed_task(self) -> None:
         """Run one task that applying log entries has postponed to keep the event loop responsive,
         such as compressing a large GTID set.
         """
@@ -542,12 +558,12 @@ class Relays:
     def _write_checkpoint(self, term: int) -> None:
         checkpoint, others = self._build_checkpoints()
         self._state_store.write(
-            StateWrite(
+            StateDatabaseWrite(
                 applied=self._applied,
                 term=term,
                 checkpoint=checkpoint,
-                others=[
-                    StateWrite(applied=self._applied, channel=number, checkpoint=record)
+                other_channel_writes=[
+                    StateDatabaseWrite(applied=self._applied, channel=number, checkpoint=record)
                     for number, record in sorted(others.items())
                 ],
             )
@@ -559,7 +575,7 @@ class Relays:
         """
         own = self.state.to_record()
         if len(self.channels) > 1:
-            own.version = max(own.version, CHANNELS_VERSION)
+            own.version = max(own.version, MIN_VERSION_FOR_NAMED_CHANNELS)
             if self.state.index != self._applied:
                 own.applied = self._applied
         others = {
@@ -595,7 +611,7 @@ class Relays:
         names = {number: name for name, number in self.state.channels.items()}
         for number in self.channels.keys() - left:
             self._remove_channel(Channel(number=number, name=names.get(number, "")))
-        shared = SharedBatches(SHARED_BYTES)
+        shared = SharedBatchCache(SHARED_BYTES)
         self.default.resume_after_snapshot(state, shared)
         self._applied = applied or state.index
         self._is_installing = False
@@ -603,7 +619,7 @@ class Relays:
         self._bytes_since_checkpoint = self._entries_since_checkpoint = 0
         for other in others:
             if other.channel not in self.channels:
-                self.channels[other.channel] = self.default.beside(other)
+                self.channels[other.channel] = self.default.create_log_for_other_channel(other)
             self.channels[other.channel].resume_after_snapshot(other, shared)
         self._create_missing_channels()
 
@@ -622,19 +638,21 @@ def _apply_entry(
 ) -> None:
     run.applied, run.term = entry.index, entry.term
     if decoded is None:
-        state.skip(entry.index)
+        state.skip_log_entry(entry.index)
         return
     command, packets = decoded
     changes = state.apply(entry.index, command, packet_bytes=len(packets))
     # Do not log commands that were already applied, because after a snapshot a channel's state may
     # be ahead of the log by any number of entries.
-    if not changes.accepted and changes.reason != ALREADY_APPLIED:
+    if not changes.is_accepted and changes.reason != ALREADY_APPLIED:
         kind = command.WhichOneof("kind")
         _log.info("ignored a command", index=entry.index, kind=kind, reason=changes.reason)
-    run.note(changes)
+    run.add_command_changes(changes)
     if changes.batch_row is not None:
-        run.batches[entry.index] = ServedBatch.of(entry.data, command.event_batch, packets)
-    elif changes.accepted:
+        run.batches[entry.index] = ServedBatch.from_decoded_entry(
+            entry.data, command.event_batch, packets
+        )
+    elif changes.is_accepted:
         run.configures = command.WhichOneof("kind") in CONFIGURATION_COMMAND_KINDS
 
 

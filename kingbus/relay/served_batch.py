@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.gtid import GtidSet, SkippedGtids
 from kingbus.binlog.header import EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
@@ -24,7 +24,7 @@ from kingbus.state.command import LENGTH_PREFIX_BYTES, decode
 PACKET_HEADER_BYTES: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
 
-Span = tuple[int, int, bool]
+PacketRangeToSendOrSkip = tuple[int, int, bool]
 """A range of MySQL packets within a batch of binlog events, as (first packet, packet after the
 last, send). `send` is False if the range is skipped, for example because the replica already has
 those transactions.
@@ -36,8 +36,8 @@ class TransactionReceiveTimes(NamedTuple):
     `caught_up_time` (see `EventBatch`).
     """
 
-    received: Numbers
-    caught_up: Numbers
+    received: Int64Array
+    caught_up: Int64Array
 
 
 class ServedBatch:
@@ -48,7 +48,7 @@ class ServedBatch:
 
     def __init__(self, data: bytes | memoryview) -> None:
         """Wrap the `data` of a Raft log entry that holds binlog events. The data is decoded on
-        first use. If it has been decoded already, use `of` instead.
+        first use. If it has been decoded already, use `from_decoded_entry` instead.
         """
         self.data = data
         self.size = len(data) + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
@@ -59,17 +59,19 @@ class ServedBatch:
         self.make_receipts: Callable[[], TransactionReceiveTimes] | None = None
 
     @classmethod
-    def of(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> "ServedBatch":
+    def from_decoded_entry(
+        cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview
+    ) -> "ServedBatch":
         batch = cls(data)
         batch._parts = (meta, packets)
         return batch
 
     @classmethod
-    def joined(
+    def from_merged_entries(
         cls, meta: EventBatch, packets: bytes, receipts: Callable[[], TransactionReceiveTimes]
     ) -> "ServedBatch":
         """Create one batch from the joined metadata and packets of several entries."""
-        batch = cls.of(b"", meta, memoryview(packets))
+        batch = cls.from_decoded_entry(b"", meta, memoryview(packets))
         batch.size = len(packets) + len(meta.packet_offsets)
         batch.make_receipts = receipts
         return batch
@@ -82,7 +84,7 @@ class ServedBatch:
         return self._parts
 
     @cached_property
-    def meta(self) -> EventBatch:
+    def batch_metadata(self) -> EventBatch:
         return self._decode_entry_once()[0]
 
     @cached_property
@@ -90,16 +92,16 @@ class ServedBatch:
         return self._decode_entry_once()[1]
 
     @cached_property
-    def offsets(self) -> Numbers:
+    def offsets(self) -> Int64Array:
         """The offset of each packet, followed by the offset of the end of the last packet."""
         offsets = np.empty(self.count + 1, dtype=np.int64)
-        offsets[:-1] = np.frombuffer(self.meta.packet_offsets, "<u4")
+        offsets[:-1] = np.frombuffer(self.batch_metadata.packet_offsets, "<u4")
         offsets[-1] = len(self.packets)
         return offsets
 
     @cached_property
     def count(self) -> int:
-        return len(self.meta.packet_offsets) // 4
+        return len(self.batch_metadata.packet_offsets) // 4
 
     @cached_property
     def _continuation_mask(self) -> npt.NDArray[np.bool_]:
@@ -107,7 +109,7 @@ class ServedBatch:
         previous packet.
         """
         continues = np.empty(self.count, dtype=np.bool_)
-        continues[0] = self.meta.begins_in_event
+        continues[0] = self.batch_metadata.begins_in_event
         lengths = np.diff(self.offsets) - PACKET_HEADER_BYTES
         continues[1:] = lengths[:-1] == PACKET_PAYLOAD_MAX
         return continues
@@ -144,7 +146,7 @@ class ServedBatch:
         return ~self._continuation_mask
 
     @cached_property
-    def _positions(self) -> Numbers:
+    def _positions(self) -> Int64Array:
         """For each MySQL packet, the binlog position of the event that begins in it. The value is
         meaningless for a packet that continues a large event.
 
@@ -153,8 +155,8 @@ class ServedBatch:
         """
         event_bytes = np.diff(self.offsets) - PACKET_HEADER_BYTES - ~self._continuation_mask
         whole = np.cumsum(event_bytes[::-1])[::-1]
-        end = self.meta.end_position
-        if self.meta.ends_in_event:
+        end = self.batch_metadata.end_position
+        if self.batch_metadata.ends_in_event:
             # The batch ends in the middle of a large event, and `end_position` is the start of that
             # event. Add the bytes of the event that are in this batch.
             begins = np.flatnonzero(~self._continuation_mask)
@@ -163,14 +165,14 @@ class ServedBatch:
 
     def sequence_of(self, packet: int) -> int:
         """Return the stored sequence id of a packet, or -1 if the batch does not record it."""
-        if not self.meta.HasField("first_sequence"):
+        if not self.batch_metadata.HasField("first_sequence"):
             return -1
-        return (self.meta.first_sequence + packet) & 0xFF
+        return (self.batch_metadata.first_sequence + packet) & 0xFF
 
     def _continues_event(self, packet: int) -> bool:
         """Return whether this packet continues an event, without examining all packets."""
         if packet == 0:
-            return self.meta.begins_in_event
+            return self.batch_metadata.begins_in_event
         length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER_BYTES
         return length == PACKET_PAYLOAD_MAX
 
@@ -220,22 +222,22 @@ class ServedBatch:
         return np.frombuffer(self.packets, np.uint8)[places]
 
     @cached_property
-    def transaction_packets(self) -> Numbers:
+    def transaction_packets(self) -> Int64Array:
         """For each transaction in the batch, the number of the MySQL packet with which it
         begins.
         """
-        return np.frombuffer(self.meta.transaction_packets, "<u4").astype(np.int64)
+        return np.frombuffer(self.batch_metadata.transaction_packets, "<u4").astype(np.int64)
 
     @cached_property
-    def receipts(self) -> TransactionReceiveTimes:
+    def transaction_receive_times(self) -> TransactionReceiveTimes:
         if self.make_receipts is not None:
             return self.make_receipts()
-        count, meta = len(self.transaction_packets), self.meta
+        count, meta = len(self.transaction_packets), self.batch_metadata
         return TransactionReceiveTimes(
             np.full(count, meta.received_time), np.full(count, meta.caught_up_time)
         )
 
-    def read_integers_at(self, places: Numbers, size: int) -> Numbers:
+    def read_integers_at(self, places: Int64Array, size: int) -> Int64Array:
         """Read a little-endian integer of `size` bytes, at most seven, at each offset in
         `places`.
         """
@@ -266,7 +268,7 @@ class ServedBatch:
         left = bisect_left(self.transaction_packets.data, packet)
         if not left:
             return None
-        for run in self.meta.gtid_runs:
+        for run in self.batch_metadata.gtid_runs:
             count = run.last - run.first + 1
             if left <= count:
                 return run.uuid, run.tag, run.first + left - 1
@@ -279,7 +281,7 @@ class ServedBatch:
         transactions are omitted.
         """
         runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
-        for run in self.meta.gtid_runs:
+        for run in self.batch_metadata.gtid_runs:
             count = min(left, run.last - run.first + 1)
             if count and run.uuid:
                 runs.append((run.uuid, run.tag, run.first, run.first + count - 1))
@@ -290,7 +292,9 @@ class ServedBatch:
         """Return the GTID set of the transactions that begin before this packet."""
         return gtid_set_from_ranges(self.list_gtid_ranges_before(packet))
 
-    def cut(self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool) -> list[Span]:
+    def split_into_send_and_skip_ranges(
+        self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool
+    ) -> list[PacketRangeToSendOrSkip]:
         """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as
         `excluded`.
 
@@ -299,7 +303,7 @@ class ServedBatch:
         are merged.
         """
         starts = self.transaction_packets
-        spans: list[Span] = []
+        spans: list[PacketRangeToSendOrSkip] = []
 
         def put(start: int, end: int, *, send: bool) -> None:
             assert end <= last
@@ -314,9 +318,9 @@ class ServedBatch:
         bounds = [*np.minimum(starts, last).tolist(), last]
         put(first, bounds[int(np.searchsorted(starts, first))], send=not skipping)
         begun = 0
-        for run in self.meta.gtid_runs:
+        for run in self.batch_metadata.gtid_runs:
             end = begun + run.last - run.first + 1
-            if not run.uuid or not excluded.overlaps_run(run.uuid, run.tag, run.first, run.last):
+            if not run.uuid or not excluded.overlaps_range(run.uuid, run.tag, run.first, run.last):
                 put(bounds[begun], bounds[end], send=True)
             else:
                 for at in range(begun, end):
@@ -353,7 +357,7 @@ def extract_event_bytes(
     return raw[keep].data
 
 
-def event_ends(batch: ServedBatch, packets: int) -> Numbers:
+def event_ends(batch: ServedBatch, packets: int) -> Int64Array:
     """Return the cumulative number of event bytes at the end of each of the first `packets`
     packets.
     """
@@ -363,8 +367,8 @@ def event_ends(batch: ServedBatch, packets: int) -> Numbers:
     return np.asarray(sizes.cumsum(), np.int64)
 
 
-def marked(
-    packets: bytearray | memoryview, bounds: Numbers, sequence: int, *, ask: bool
+def add_semi_sync_headers(
+    packets: bytearray | memoryview, bounds: Int64Array, sequence: int, *, ask: bool
 ) -> npt.NDArray[np.uint8]:
     """Copy packets for a semi-sync replica: add the two-byte header to each event, and renumber
     from `sequence`.
@@ -420,7 +424,7 @@ class LargeSemiSyncEvent:
         self._left = 1 + SEMI_SYNC_HEADER_BYTES + size
         self._part = bytearray(PACKET_HEADER_BYTES) + bytes((0, SEMI_SYNC_MAGIC, 0))
 
-    def take(self, payload: memoryview) -> Iterator[bytearray]:
+    def repack_stored_payload(self, payload: memoryview) -> Iterator[bytearray]:
         """Add a stored packet's payload, and yield the packets that it completes, without sequence
         ids.
         """

@@ -16,15 +16,15 @@ from typing import Final, Protocol, TypeVar
 import trio
 
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.relay.contents import Contents
-from kingbus.relay.pacing import Pacing
+from kingbus.relay.contents import BinlogContentSummary
+from kingbus.relay.pacing import BinlogReadThrottler
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.state.batch_rows import clear_sendfile_fields
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.rising_names import MonotonicFileNames
 
 RECENT_ROWS: Final = 4096
@@ -86,7 +86,7 @@ def _return_no_summary() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class IndexedBatchMetadata:
     """The metadata of one batch of binlog events, which is either a single Raft log entry or a span
     of merged small entries.
 
@@ -94,9 +94,9 @@ class Row:
     """
 
     index: int
-    row: BatchRow
+    batch_row: BatchRow
     _: KW_ONLY
-    joined_from: int = 0
+    merged_from_index: int = 0
     """The index of the first Raft log entry if this row covers several merged entries, and
     otherwise 0.
     """
@@ -104,11 +104,13 @@ class Row:
     """The indexes of all Raft log entries that were merged into this row, if no stored summary
     lists them yet.
     """
-    is_whole: bool = field(default=False, compare=False)
+    has_only_whole_transactions: bool = field(default=False, compare=False)
     """Whether the stored summary of these Raft log entries says that they neither begin nor end
     inside a transaction.
     """
-    contents: Callable[[], Contents | None] = field(default=_return_no_summary, compare=False)
+    contents: Callable[[], BinlogContentSummary | None] = field(
+        default=_return_no_summary, compare=False
+    )
     """A thread-safe function that returns the stored summary of the tables and statements in these
     entries, or None if there is no summary.
     """
@@ -118,10 +120,10 @@ class Row:
         """The Raft log index of the first entry in this batch of binlog events. It equals `index`
         unless the batch merges several entries.
         """
-        return self.joined_from or self.index
+        return self.merged_from_index or self.index
 
 
-Summary = Callable[[], tuple[GtidSet, Contents | None]]
+FileSummaryLoader = Callable[[], tuple[GtidSet, BinlogContentSummary | None]]
 """A thread-safe function that returns a whole binlog file's GTID set and the summary of its
 contents.
 """
@@ -138,13 +140,13 @@ class ServedState(Protocol):
     @property
     def executed(self) -> GtidSet: ...
     @property
-    def mariadb_position(self) -> Position: ...
+    def mariadb_position(self) -> MariadbGtidPosition: ...
     @property
     def purged(self) -> GtidSet: ...
     @property
-    def given_up(self) -> GtidSet: ...
+    def accepted_lost_gtids(self) -> GtidSet: ...
     @property
-    def visible(self) -> VisibleEnd: ...
+    def visible(self) -> ReadableBinlogEnd: ...
     @property
     def source(self) -> ReceiverSession | None: ...
     @property
@@ -152,7 +154,7 @@ class ServedState(Protocol):
     @property
     def source_uuids(self) -> Sequence[str]: ...
     @property
-    def rising_names(self) -> MonotonicFileNames: ...
+    def monotonic_file_names(self) -> MonotonicFileNames: ...
     def file(self, ordinal: int) -> FileRow | None: ...
     def find_file_by_name(self, served_name: str) -> FileRow | None: ...
     def previous_gtids(self, row: FileRow) -> bytes: ...
@@ -168,19 +170,19 @@ class ReadableBinlog(Protocol):
     @property
     def state(self) -> ServedState: ...
     @property
-    def pacing(self) -> Pacing: ...
-    def reading(self) -> AbstractContextManager[None]: ...
-    async def wait_for_new_events(self, visible: VisibleEnd) -> None: ...
+    def pacing(self) -> BinlogReadThrottler: ...
+    def guard_long_read(self) -> AbstractContextManager[None]: ...
+    async def wait_for_new_events(self, visible: ReadableBinlogEnd) -> None: ...
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
-    ) -> list[Row]: ...
+    ) -> list[IndexedBatchMetadata]: ...
     async def find_row(
         self, file: FileRow, position: int, *, joined: bool = False
-    ) -> Row | None: ...
-    async def read_batch(self, row: Row) -> ServedBatch: ...
+    ) -> IndexedBatchMetadata | None: ...
+    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch: ...
     async def read_start(self, file: FileRow) -> ServedBatch: ...
-    def get_file_summary(self, file: FileRow) -> Summary | None: ...
-    def stored(self, row: Row) -> PacketFile | None: ...
+    def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None: ...
+    def stored(self, row: IndexedBatchMetadata) -> PacketFile | None: ...
     async def in_thread(self, function: Callable[[], _T]) -> _T: ...
 
 
@@ -192,33 +194,37 @@ def decode_cached_gtid_set(encoded: bytes) -> GtidSet:
     return GtidSet.decode(encoded) if encoded else GtidSet()
 
 
-def clip_row_to_visible_end(row: Row, visible: VisibleEnd) -> Row:
+def clip_row_to_visible_end(
+    row: IndexedBatchMetadata, visible: ReadableBinlogEnd
+) -> IndexedBatchMetadata:
     """Return a batch's metadata without the packets that follow the last complete transaction,
     which readers must not see.
     """
-    if row.index != visible.index or row.row.packets <= visible.packets:
+    if row.index != visible.index or row.batch_row.packets <= visible.packets:
         return row
     cut = BatchRow()
-    cut.CopyFrom(row.row)
+    cut.CopyFrom(row.batch_row)
     clear_sendfile_fields(cut)
     cut.packets = visible.packets
     cut.end_position = visible.position
-    return Row(row.index, cut)
+    return IndexedBatchMetadata(row.index, cut)
 
 
-def truncate_row_at_position(row: Row, batch: ServedBatch, position: int) -> Row:
+def truncate_row_at_position(
+    row: IndexedBatchMetadata, batch: ServedBatch, position: int
+) -> IndexedBatchMetadata:
     """Return a batch's metadata as if the batch ended at this binlog position, which must be the
     start of an event or the end of the batch.
     """
     packet = batch.find_packet_at_position(position)
     cut = BatchRow()
-    cut.CopyFrom(row.row)
+    cut.CopyFrom(row.batch_row)
     clear_sendfile_fields(cut)
     cut.packets = cut.packets if packet is None else min(packet, cut.packets)
     cut.end_position = position
     cut.first_transaction = min(cut.first_transaction, cut.packets)
     cut.gtids = batch.gtids_before(cut.packets).encode()
-    return replace(row, row=cut)
+    return replace(row, batch_row=cut)
 
 
 class RecentRows:
@@ -272,7 +278,7 @@ of several merged entries.
 """
 
 
-class SharedBatches:
+class SharedBatchCache:
     """A cache of decoded batches of binlog events, shared by all readers on a node. When it exceeds
     `bytes_max` bytes, the least recently used batches are dropped.
     """

@@ -4,8 +4,8 @@ A snapshot holds no binlog bytes. For each channel it is the relay state just be
 that is still held; everything after that is sent as ordinary entries. The log begins where the
 oldest of these files does, and a channel ignores entries that its state already contains. A channel
 without a file has its current state. The state for a snapshot is stored when a file begins; see
-`RelayState.at_start`. `storage/snapshot_files.py` describes the steps of an installation. The node
-performs them; the steps for database and readers are here.
+`RelayState.rebuild_state_at_oldest_file`. `storage/snapshot_files.py` describes the steps of an
+installation. The node performs them; the steps for database and readers are here.
 """
 
 from collections.abc import Callable
@@ -13,15 +13,15 @@ from collections.abc import Callable
 from google.protobuf.message import DecodeError
 
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.relays import Relays
-from kingbus.state.records import CHANNELS_VERSION
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot, unpack_snapshot
 from kingbus.storage.state_store import StateStore
 
@@ -30,7 +30,7 @@ _log = get_logger("replication")
 
 class RelaySnapshots:
     """Creates and installs the Raft snapshots of the relay's state, for members that need purged
-    log entries. Implements `node.machine.Snapshots`.
+    log entries. Implements `node.machine.SnapshotStateMachine`.
 
     `installed` is called after a snapshot has replaced the whole state. `keep` is a blocking
     function that saves the state at the start of the Raft log, from which a lost database is
@@ -40,9 +40,9 @@ class RelaySnapshots:
     def __init__(
         self,
         *,
-        relays: Relays,
+        relays: RelayStateMachine,
         database: StateStore,
-        runner: Runner,
+        runner: ThreadRunner,
         installed: Callable[[], None] = lambda: None,
         keep: Callable[[Snapshot], None] | None = None,
     ) -> None:
@@ -68,7 +68,7 @@ class RelaySnapshots:
         states = [channel.state for channel in self._relays.channels.values()]
         return [state.files[0] for state in states if state.files]
 
-    def make(self) -> tuple[int, bytes]:
+    def make_snapshot(self) -> tuple[int, bytes]:
         """Build the data of a Raft snapshot. Return the Raft log index just before the oldest
         stored binlog file, and the serialized state of every replication channel.
 
@@ -80,14 +80,14 @@ class RelaySnapshots:
             raise SnapshotTemporarilyUnavailableError
         whole = self._build_channel_start_record(self._relays.state)
         for _, channel in sorted(self._relays.channels.items())[1:]:
-            whole.version = max(whole.version, CHANNELS_VERSION)
+            whole.version = max(whole.version, MIN_VERSION_FOR_NAMED_CHANNELS)
             whole.others.append(self._build_channel_start_record(channel.state))
         before = (row.first_index - 1 for row in firsts)
         return min(before, default=self._relays.applied_index), whole.SerializeToString()
 
     def _build_channel_start_record(self, state: RelayState) -> StateRecord:
         if not state.files:
-            state.skip(self._relays.applied_index)
+            state.skip_log_entry(self._relays.applied_index)
             return state.to_record()
         first = state.files[0]
         start = self._database.start(state.channel, first.ordinal)
@@ -98,9 +98,9 @@ class RelaySnapshots:
                 file=first.served_name,
             )
             raise SnapshotTemporarilyUnavailableError
-        return state.at_start(start)
+        return state.rebuild_state_at_oldest_file(start)
 
-    def check(self, snapshot: Snapshot) -> None:
+    def check_snapshot(self, snapshot: Snapshot) -> None:
         """Raise a KingbusError if this snapshot cannot be installed."""
         _decode_snapshot(snapshot)
 
@@ -132,7 +132,7 @@ class RelaySnapshots:
         """
         await self._runner(self._database.sync)
         if self._keep is not None:
-            start = self._start()
+            start = self._build_log_start_snapshot()
             if start is not None:
                 await self._store_log_start_snapshot(self._keep, start)
 
@@ -141,7 +141,7 @@ class RelaySnapshots:
     ) -> None:
         try:
             await self._runner(keep, start)
-        except NoRoomError as error:
+        except DiskFullError as error:
             # Only warn about the full disk and let the purge go ahead, because the purge frees
             # space.
             _log.warning(
@@ -150,14 +150,14 @@ class RelaySnapshots:
                 reason=str(error),
             )
 
-    def _start(self) -> Snapshot | None:
+    def _build_log_start_snapshot(self) -> Snapshot | None:
         """Build a Raft snapshot of the state just before the oldest stored binlog file, or return
         None if that state is not available yet. The Raft term and configuration are left empty,
         because the Raft log stores them itself.
         """
         members = self._database.members()
         try:
-            index, state = self.make()
+            index, state = self.make_snapshot()
         except SnapshotTemporarilyUnavailableError:
             return None
         if members is None:

@@ -8,9 +8,9 @@ must not depend on sockets, or on whether the packets may be sent unchanged.
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.stored_entry import StoredEntry
+from kingbus.storage.stored_entry import EntryFileLocation
 
 
 class StoredPackets:
@@ -18,9 +18,9 @@ class StoredPackets:
     their size in bytes.
     """
 
-    def __init__(self, entry: StoredEntry, row: Row) -> None:
+    def __init__(self, entry: EntryFileLocation, row: IndexedBatchMetadata) -> None:
         assert entry.index == row.index
-        self.length = row.row.bytes
+        self.length = row.batch_row.bytes
         self._entry = entry
 
     @contextmanager

@@ -13,13 +13,13 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     ARCHIVED_ROW_INDEX_BASE,
+    IndexedBatchMetadata,
     PurgedWhileReadingError,
     ReadableBinlog,
-    Row,
     decode_cached_gtid_set,
     truncate_row_at_position,
 )
@@ -34,7 +34,7 @@ STEP_BYTES: Final = 1 << 20
 between steps.
 """
 
-RowFilterPredicate = Callable[[GtidSet, Contents | None], bool]
+RowFilterPredicate = Callable[[GtidSet, BinlogContentSummary | None], bool]
 """A function that says whether a search must read a batch of binlog events or a whole binlog file.
 The function gets the GTIDs in that part and, if known, a summary of its tables and statements.
 
@@ -55,8 +55,8 @@ class FileWalk:
     ) -> None:
         self.file = copy_protobuf_message(file)
         self._log = log
-        self._pace = log.pacing.reader()
-        self._rows: deque[Row] = deque()
+        self._pace = log.pacing.create_reader_throttle()
+        self._rows: deque[IndexedBatchMetadata] = deque()
         self._first = max(first, self.file.first_index)
         self._end = end
         # This is the index of the last Raft log entry whose metadata was fetched.
@@ -66,7 +66,7 @@ class FileWalk:
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
     @classmethod
-    async def at(
+    async def starting_at_position(
         cls, log: ReadableBinlog, file: FileRow, position: int, *, end: int | None = None
     ) -> "FileWalk":
         """Create an iterator over the binlog file's batches of events that starts with the batch
@@ -78,14 +78,14 @@ class FileWalk:
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
 
-    async def next_row(self) -> Row | None:
+    async def next_row(self) -> IndexedBatchMetadata | None:
         """Return the metadata of the binlog file's next batch of events, or None at the end of the
         file or of the last complete transaction.
         """
         rows = await self.rows()
         return rows.popleft() if rows else None
 
-    async def rows(self) -> deque[Row]:
+    async def rows(self) -> deque[IndexedBatchMetadata]:
         """Return the queue with the metadata of the binlog file's next batches of events, fetching
         more if the queue is empty. The caller pops the items that it has processed. An empty queue
         means the end of the file.
@@ -105,7 +105,7 @@ class FileWalk:
                 await log.read_start(file)
         rows = await log.read_rows(self._last_index, self._limit, join_after=self._last_index)
         self._limit = ROWS_AT_ONCE
-        own = [row for row in rows if row.row.file == file.ordinal]
+        own = [row for row in rows if row.batch_row.file == file.ordinal]
         has_last = file.closed and bool(own) and own[-1].index >= file.last_index
         self._is_over = not rows or len(own) < len(rows) or has_last
         held = log.state.file(file.ordinal)
@@ -113,29 +113,29 @@ class FileWalk:
             raise PurgedWhileReadingError(f"{file.served_name} was purged while it was read")
         for row in own:
             self._last_index = row.index
-            if self._end is not None and row.row.end_position >= self._end:
-                if row.row.start_position < self._end:
+            if self._end is not None and row.batch_row.end_position >= self._end:
+                if row.batch_row.start_position < self._end:
                     self._rows.append(
-                        truncate_row_at_position(row, await self.batch(row), self._end)
+                        truncate_row_at_position(row, await self.read_batch(row), self._end)
                     )
                 self._is_over = True
                 return
             if row.index >= self._first:
                 self._rows.append(row)
 
-    async def batch(self, row: Row) -> ServedBatch:
+    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
         """Read the binlog events that `row` describes, pausing first if the read would delay
         semi-sync commits.
         """
         key = row.first, row.index
         if self._read is None or self._read[0] != key:
-            await self._pace.yield_to_commits(row.row.bytes)
+            await self._pace.yield_to_commits(row.batch_row.bytes)
             self._read = key, await self._log.read_batch(row)
         return self._read[1]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
+class ScanProgress:
     """The progress of a scan through binlog files: `read` bytes out of a total of `size` have been
     read or skipped.
     """
@@ -145,13 +145,13 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class BinlogScanStep:
     """The consecutive batches of events that one step of a scan has read from a binlog file, each
-    paired with its metadata. `parts` is empty if the step only skipped events.
+    paired with its metadata. `rows_and_batches` is empty if the step only skipped events.
     """
 
     file: FileRow
-    parts: Sequence[tuple[Row, ServedBatch]]
+    rows_and_batches: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
 
 
 class FilteredWalk:
@@ -191,14 +191,14 @@ class FilteredWalk:
         self._is_taken = False
         # This is the total size of the binlog files that have been finished, for progress reports.
         self._before = -position
-        self.progress = Progress(
+        self.progress = ScanProgress(
             read=0, size=sum(map(self._get_file_end_position, self._files)) - position
         )
 
     def _get_file_end_position(self, file: FileRow) -> int:
         return self._end[1] if file.ordinal == self._end[0] else file.end_position
 
-    async def next(self) -> Step | None:
+    async def next(self) -> BinlogScanStep | None:
         """Read the next selected batches of binlog events, about STEP_BYTES at most, or return None
         after the last file. Raises PurgedWhileReadingError or StoreError.
         """
@@ -208,11 +208,14 @@ class FilteredWalk:
         walk = self._walk = self._walk or await self._start_file_walk(file)
         if walk is None or not (rows := await walk.rows()):
             self.skip_to_next_file()
-            return Step(file=file, parts=())
+            return BinlogScanStep(file=file, rows_and_batches=())
         passed, taken = await self._log.in_thread(partial(self._count_skipped_and_needed, rows))
         chosen = [rows.popleft() for _ in range(passed + taken)]
-        self._update_progress(self._before + chosen[-1].row.end_position)
-        return Step(file=walk.file, parts=[(row, await walk.batch(row)) for row in chosen[passed:]])
+        self._update_progress(self._before + chosen[-1].batch_row.end_position)
+        return BinlogScanStep(
+            file=walk.file,
+            rows_and_batches=[(row, await walk.read_batch(row)) for row in chosen[passed:]],
+        )
 
     def skip_to_next_file(self) -> None:
         """Skip the rest of the current file, and continue with the next file."""
@@ -234,10 +237,10 @@ class FilteredWalk:
                 "requested position"
             )
         if self._position:
-            return await FileWalk.at(self._log, file, self._position, end=end)
+            return await FileWalk.starting_at_position(self._log, file, self._position, end=end)
         return FileWalk(self._log, file, first=self._first, end=end)
 
-    def _count_skipped_and_needed(self, rows: Sequence[Row]) -> tuple[int, int]:
+    def _count_skipped_and_needed(self, rows: Sequence[IndexedBatchMetadata]) -> tuple[int, int]:
         """Apply the search's filter to the upcoming batches of events. Return how many batches at
         the front can be skipped, and how many batches after those to read now (about STEP_BYTES at
         most).
@@ -247,22 +250,23 @@ class FilteredWalk:
             if size >= STEP_BYTES:
                 break
             if self._is_needed(row):
-                taken, size, self._is_taken = taken + 1, size + row.row.bytes, True
+                taken, size, self._is_taken = taken + 1, size + row.batch_row.bytes, True
             elif taken:
                 break
             else:
                 passed, self._is_taken = passed + 1, False
         return passed, taken
 
-    def _is_needed(self, row: Row) -> bool:
-        if row.row.begins_in_transaction and self._is_taken:
+    def _is_needed(self, row: IndexedBatchMetadata) -> bool:
+        if row.batch_row.begins_in_transaction and self._is_taken:
             return True
-        if row.row.end_position < self._position:
+        if row.batch_row.end_position < self._position:
             return False
         return self._needs(
-            decode_cached_gtid_set(row.row.gtids), row.contents() if row.is_whole else None
+            decode_cached_gtid_set(row.batch_row.gtids),
+            row.contents() if row.has_only_whole_transactions else None,
         )
 
     def _update_progress(self, read: int) -> None:
         size = self.progress.size
-        self.progress = Progress(read=min(max(read, 0), size), size=size)
+        self.progress = ScanProgress(read=min(max(read, 0), size), size=size)

@@ -14,7 +14,7 @@ nodes.
 """
 
 
-class Attempt(NamedTuple):
+class ReplicaAttachAttempt(NamedTuple):
     """A replica's attempt to attach. The attempt has an age instead of a time, because the clocks
     of members may differ.
     """
@@ -32,26 +32,26 @@ class AttachAttempts:
     def __init__(self) -> None:
         self._last: OrderedDict[str, tuple[float, bool]] = OrderedDict()
 
-    def note(self, address: str, *, is_refused: bool, now: float) -> None:
+    def record_attempt(self, address: str, *, is_refused: bool, now: float) -> None:
         """Record that a replica's login was refused, or that its dump has begun."""
         self._last.pop(address, None)
         self._last[address] = now, is_refused
         if len(self._last) > REMEMBERED_ADDRESSES_MAX:
             self._last.popitem(last=False)
 
-    def all(self, now: float) -> list[Attempt]:
+    def list_latest_attempts(self, now: float) -> list[ReplicaAttachAttempt]:
         """Return the last attempt of each address."""
         return [
-            Attempt(address, round(now - at, 3), is_refused)
+            ReplicaAttachAttempt(address, round(now - at, 3), is_refused)
             for address, (at, is_refused) in self._last.items()
         ]
 
 
-def latest(attempts: Iterable[Attempt]) -> list[Attempt]:
+def merge_latest_attempts(attempts: Iterable[ReplicaAttachAttempt]) -> list[ReplicaAttachAttempt]:
     """Merge the attempts of several listeners into the last attempt of each address, newest
     first.
     """
-    found: dict[str, Attempt] = {}
+    found: dict[str, ReplicaAttachAttempt] = {}
     for each in sorted(attempts, key=lambda each: each.seconds_ago):
         found.setdefault(each.address, each)
     return list(found.values())[:REMEMBERED_ADDRESSES_MAX]

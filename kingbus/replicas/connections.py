@@ -52,16 +52,16 @@ class RunningDump:
     progress: DumpProgress
     acks: ReplicaAcks = field(default_factory=ReplicaAcks)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    replaced: bool = False
-    overtaken: bool = False
+    is_replaced_by_newer_dump: bool = False
+    is_ended_by_purge: bool = False
     refused: MySQLError | None = None
     """The error that ends the dump because its user has lost the right to replicate."""
     failure: MySQLError | None = None
     """The error with which the dump has ended, if any."""
     # This is the binlog file and the number of bytes sent when the dump was last found reading a
     # purged file. If both are the same at the next check, the dump hangs and is ended.
-    stuck_at: tuple[str, int] | None = None
-    noticed: tuple[tuple[str, int], float] | None = None
+    progress_in_purged_file: tuple[str, int] | None = None
+    lag_first_seen: tuple[tuple[str, int], float] | None = None
     """The binlog file and position at which the replica was first found to lag while no transaction
     was being sent, and the time of that observation. Without an event timestamp, `lag_seconds`
     counts from this time.
@@ -74,9 +74,9 @@ class RunningDump:
             return max(0.0, now - progress.unsent_time)
         # The dump has not begun to send the transaction, or a heartbeat is stuck in a full socket.
         place = progress.file, progress.position
-        if self.noticed is None or self.noticed[0] != place:
-            self.noticed = place, now
-        return max(0.0, now - self.noticed[1])
+        if self.lag_first_seen is None or self.lag_first_seen[0] != place:
+            self.lag_first_seen = place, now
+        return max(0.0, now - self.lag_first_seen[1])
 
     @property
     def acknowledged(self) -> tuple[str, int]:
@@ -87,7 +87,7 @@ class RunningDump:
         return names().served_name(acks.file) if names else acks.file, acks.position
 
     @property
-    def label(self) -> str:
+    def metrics_label(self) -> str:
         """The replica's name in metrics."""
         return self.request.replica_uuid or f"server id {self.request.server_id}"
 
@@ -144,15 +144,15 @@ class Connection:
     connected_at: float
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     session: Session | None = None
-    login: ServerUser | None = None
+    account_at_login: ServerUser | None = None
     """The user's account as it was when the client logged in."""
     secured: ConnectionTls = NO_TLS_CONNECTION
-    registered: RegisterReplica | None = None
+    replica_registration: RegisterReplica | None = None
     dump: RunningDump | None = None
     command: str = CONNECT
     info: str = ""
-    since: float = 0.0
-    stopping: bool = False
+    command_started_at: float = 0.0
+    is_server_stopping: bool = False
     end: LogEnd | None = None
     """The point at which the binlog ends for this client. It is set only for the user of a
     point-in-time recovery.
@@ -161,18 +161,18 @@ class Connection:
     """Another user's connection that this connection has killed. It is kept until the KILL is
     written to the audit log.
     """
-    interrupt: Callable[[], Awaitable[None]] | None = None
+    kill_source_query: Callable[[], Awaitable[None]] | None = None
     """A function that ends this connection's running statement on the source. It is set only if the
     connection's statements are passed on to the source.
     """
-    interrupting: "Connection | None" = None
-    """The target of this connection's KILL QUERY. The target's `interrupt` must be called before
-    the KILL is answered.
+    kill_query_target: "Connection | None" = None
+    """The target of this connection's KILL QUERY. The target's `kill_source_query` must be called
+    before the KILL is answered.
     """
 
-    def doing(self, command: str, *, now: float, info: str = "") -> None:
+    def set_current_command(self, command: str, *, now: float, info: str = "") -> None:
         """Record the connection's current command and statement, for SHOW PROCESSLIST."""
-        self.command, self.info, self.since = command, info, now
+        self.command, self.info, self.command_started_at = command, info, now
 
     @property
     def user(self) -> str:
@@ -215,7 +215,11 @@ class ConnectionRegistry:
             self._last_thread_id = self._last_thread_id % 0xFFFFFFFF + 1
         now = self._clock()
         connection = Connection(
-            thread_id=self._last_thread_id, host=host, port=port, connected_at=now, since=now
+            thread_id=self._last_thread_id,
+            host=host,
+            port=port,
+            connected_at=now,
+            command_started_at=now,
         )
         self._connections[connection.thread_id] = connection
         if self._empty.is_set():
@@ -226,7 +230,7 @@ class ConnectionRegistry:
         """Advance the thread id counter by `count`, so that those ids are not given out."""
         self._last_thread_id += count
 
-    def take(self, connection: Connection) -> bool:
+    def adopt_connection(self, connection: Connection) -> bool:
         """Take over a connection from the binlog server of another replication channel. Return
         False if the connection's thread id is already in use here.
         """
@@ -254,11 +258,11 @@ class ConnectionRegistry:
             if dump.key is None or other.dump is None or other is connection:
                 continue
             if other.dump.key == dump.key:
-                other.dump.replaced = True
+                other.dump.is_replaced_by_newer_dump = True
                 other.dump.scope.cancel()
         connection.dump = dump
         kind = "Binlog Dump GTID" if dump.request.kind == "gtid" else "Binlog Dump"
-        connection.doing(kind, now=self._clock())
+        connection.set_current_command(kind, now=self._clock())
 
     def end_dump(self, connection: Connection) -> None:
         """Record that the dump on this connection has ended."""
@@ -279,7 +283,9 @@ class ConnectionRegistry:
             return
         # Refusals are recorded only for identified replicas. All runs of `mysqlbinlog` share one
         # name, and a replica whose dump was replaced is still attached.
-        is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
+        is_identified = (
+            request.is_server or bool(request.replica_uuid)
+        ) and not dump.is_replaced_by_newer_dump
         left = ReplicaDisconnect(
             replica=self._replica_identity(dump),
             host=_replica_host(connection),
@@ -303,15 +309,15 @@ class ConnectionRegistry:
         """
         for connection in self:
             dump = connection.dump
-            if dump is None or dump.progress.is_outside_log:
+            if dump is None or dump.progress.needs_no_local_log_file:
                 continue
             if not dump.progress.file or is_held(dump.progress.file):
                 continue
             at = dump.progress.file, dump.progress.bytes_sent
-            if dump.stuck_at == at:
-                dump.overtaken = True
+            if dump.progress_in_purged_file == at:
+                dump.is_ended_by_purge = True
                 dump.scope.cancel()
-            dump.stuck_at = at
+            dump.progress_in_purged_file = at
 
     def end_unauthorized_dumps(self, refusal: Callable[[Connection], MySQLError | None]) -> None:
         """End the dumps whose users may no longer replicate."""
@@ -327,7 +333,11 @@ class ConnectionRegistry:
     def semi_sync_dumps(self) -> dict[str, RunningDump]:
         """Return the dumps that use semi-sync, keyed by the replica's name in metrics."""
         dumps = (connection.dump for connection in self)
-        return {dump.label: dump for dump in dumps if dump is not None and dump.request.semi_sync}
+        return {
+            dump.metrics_label: dump
+            for dump in dumps
+            if dump is not None and dump.request.semi_sync
+        }
 
     def unacknowledged_bytes(self, label: str) -> float:
         """Return how many bytes of the log the replica has not acknowledged, or NaN if unknown."""
@@ -370,7 +380,7 @@ class ConnectionRegistry:
                 host=f"{connection.host}:{connection.port}",
                 database=connection.session.database if connection.session is not None else "",
                 command=connection.command,
-                seconds=max(0, int(now - connection.since)),
+                seconds=max(0, int(now - connection.command_started_at)),
                 state=connection.dump.progress.state if connection.dump is not None else "",
                 info=escape_and_truncate(connection.info, INFO_CHARACTERS_MAX, keep="\n\t"),
             )
@@ -381,22 +391,26 @@ class ConnectionRegistry:
         """Return the replicas that sent COM_REGISTER_SLAVE, sorted by server id."""
         found = [
             RegisteredReplica(
-                server_id=connection.registered.server_id,
-                host=escape_and_truncate(connection.registered.host),
-                port=connection.registered.port,
+                server_id=connection.replica_registration.server_id,
+                host=escape_and_truncate(connection.replica_registration.host),
+                port=connection.replica_registration.port,
                 uuid=escape_and_truncate(connection.session.user_variables.replica_uuid),
             )
             for connection in self
-            if connection.registered is not None and connection.session is not None
+            if connection.replica_registration is not None and connection.session is not None
         ]
         return sorted(found, key=lambda replica: replica.server_id)
 
-    def passes_through(self, thread_id: int) -> bool:
+    def forwards_queries_to_source(self, thread_id: int) -> bool:
         """Return whether the statements of the connection with this id are passed on to the
         source.
         """
         connection = self._connections.get(thread_id)
-        return bool(connection and connection.login and connection.login.queries)
+        return bool(
+            connection
+            and connection.account_at_login
+            and connection.account_at_login.query_forwarding_account
+        )
 
     def kill(self, thread_id: int, *, by: Session, query_only: bool) -> None:
         """Perform KILL: end a connection, or with `query_only` only its statement.
@@ -410,8 +424,10 @@ class ConnectionRegistry:
         if connection.user != by.user and not has_any_right(by.rights, OPERATE):
             raise not_owner_of_thread(thread_id)
         if query_only and connection.dump is None:
-            if connection.interrupt is not None and (own := self._connections.get(by.thread_id)):
-                own.interrupting = connection
+            if connection.kill_source_query is not None and (
+                own := self._connections.get(by.thread_id)
+            ):
+                own.kill_query_target = connection
                 own.killed = connection if connection.user != by.user else None
             return
         if connection.session is by:
@@ -440,7 +456,7 @@ class ConnectionRegistry:
             if connection.dump is not None
         ]
 
-    def reading(self) -> Iterator[tuple[str, str]]:
+    def iter_replica_files(self) -> Iterator[tuple[str, str]]:
         """Yield the replica uuid and current file of each running dump, faster than `replicas`."""
         for uuid, _, dump in self._iter_replica_dumps():
             yield uuid, dump.progress.file
@@ -452,12 +468,12 @@ class ConnectionRegistry:
         left, self._left, now = self._left, {}, self._clock()
         return [replace(each, seconds_ago=max(0.0, now - at)) for at, each in left.values()]
 
-    def hosts(self) -> Iterator[tuple[str, str]]:
+    def iter_replica_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the uuid and host of each replica that has a running dump."""
         for uuid, connection, _ in self._iter_replica_dumps():
             yield uuid, _replica_host(connection)
 
-    def certificates(self) -> Iterator[tuple[int, str]]:
+    def iter_certificate_expiries(self) -> Iterator[tuple[int, str]]:
         """Yield the expiry time of each replica's verified TLS certificate, with the replica's
         host.
         """
@@ -483,9 +499,13 @@ class ConnectionRegistry:
         request = dump.request
         if request.replica_uuid or self._properties.flavor != MARIADB or not request.server_id:
             return request.replica_uuid
-        return derive_server_identity("", request.server_id) if request.is_server else dump.label
+        return (
+            derive_server_identity("", request.server_id)
+            if request.is_server
+            else dump.metrics_label
+        )
 
-    def reading_sessions(self) -> Iterator[Session]:
+    def iter_dumping_sessions(self) -> Iterator[Session]:
         """Yield the sessions that have a running binlog dump, except those of servers in a
         point-in-time recovery.
         """
@@ -499,7 +519,7 @@ class ConnectionRegistry:
         dump: RunningDump,
         left_from: Callable[[ServerProperties, str], _RemainingBytes],
     ) -> ReplicaStatus:
-        registered, progress = connection.registered, dump.progress
+        registered, progress = connection.replica_registration, dump.progress
         # Compute the lag from the server's own list of binlog files, whose names match those in
         # `progress`. The session's list may have other names (CDC connectors see renumbered files),
         # so use it only for a point-in-time recovery, where the log ends early.
@@ -545,7 +565,7 @@ class ConnectionRegistry:
 
 def _replica_host(connection: Connection) -> str:
     """Return the host that the replica registered (`report_host`), or else its address."""
-    registered = connection.registered
+    registered = connection.replica_registration
     return (
         escape_and_truncate(registered.host) if registered is not None else ""
     ) or connection.host

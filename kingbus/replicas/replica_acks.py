@@ -49,9 +49,9 @@ class ReplicaAcks:
             number, payload = buffer[3], bytes(buffer[HEADER_SIZE:end])
             del buffer[:end]
             if number == 0:  # Accept only packets with sequence number 0, as a MySQL source does.
-                self._take(payload)
+                self._record_ack_packet(payload)
 
-    def _take(self, payload: bytes) -> None:
+    def _record_ack_packet(self, payload: bytes) -> None:
         if len(payload) <= _ACK_FILE_NAME_OFFSET or payload[0] != SEMI_SYNC_MAGIC:
             return
         self.position = int.from_bytes(payload[1:_ACK_FILE_NAME_OFFSET], "little")

@@ -9,8 +9,8 @@ from kingbus.mysql.errors import DumpStopReason, MySQLError
 
 REFUSAL_PURGED: Final = "purged"
 REFUSAL_REPLICA_AHEAD: Final = "ahead"
-OTHER: Final = "other"
-REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_PURGED, REFUSAL_REPLICA_AHEAD, OTHER)
+REFUSAL_OTHER: Final = "other"
+REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_PURGED, REFUSAL_REPLICA_AHEAD, REFUSAL_OTHER)
 """The reasons for refusing a replica. Members exchange indexes into this tuple, so only append to
 it.
 """
@@ -21,7 +21,7 @@ _REFUSAL_BY_DUMP_STOP: Final = {
     DumpStopReason.PURGED_MEANWHILE: REFUSAL_PURGED,
     DumpStopReason.GAP_REACHED: REFUSAL_PURGED,
     DumpStopReason.REPLICA_AHEAD: REFUSAL_REPLICA_AHEAD,
-    None: OTHER,
+    None: REFUSAL_OTHER,
 }
 
 

@@ -5,7 +5,7 @@ I/O.
 from collections import deque
 from typing import Final
 
-from kingbus.state.retention import Usage
+from kingbus.state.retention import NodeDiskUsage
 
 SAMPLE_INTERVAL_SECONDS: Final = 10.0
 SAMPLES: Final = 60
@@ -28,22 +28,22 @@ class LogGrowthEstimator:
         self._last: tuple[int, int] | None = None
         self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
 
-    def note(self, usage: Usage, now: float) -> None:
+    def record_disk_usage(self, usage: NodeDiskUsage, now: float) -> None:
         """Record a sample of the log's disk usage at the time `now`, from which the growth rate is
         estimated.
         """
-        if not usage.starts:
+        if not usage.segment_first_indexes:
             return
         if self._last is not None:
             start, size = self._last
-            self._written += max(0, usage.count_unpacked_bytes_from(start) - size)
-        self._last = usage.starts[-1], usage.sizes[-1]
+            self._written += max(0, usage.original_bytes_from_index(start) - size)
+        self._last = usage.segment_first_indexes[-1], usage.sizes[-1]
         self._share, self._segment_bytes = usage.size_ratio_after_packing, usage.segment_bytes
         if not self._samples or now - self._samples[-1][0] >= SAMPLE_INTERVAL_SECONDS:
             self._samples.append((now, self._written))
 
     @property
-    def is_settled(self) -> bool:
+    def has_enough_samples(self) -> bool:
         """Whether the log's growth has been sampled for a full ten minutes. Before that, catching
         up with the source after a start distorts the estimated rate.
         """

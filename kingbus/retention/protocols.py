@@ -5,7 +5,7 @@ from typing import Protocol
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ChannelRemovedError
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.relay_state import RelayState
 
 
@@ -27,18 +27,18 @@ class Channel(Protocol):
     def end_dumps_in_purged_files(self) -> None:
         """End the dumps that are reading purged files."""
 
-    def description(self, file: FileRow, /) -> Awaitable[bytes]:
+    def read_format_description(self, file: FileRow, /) -> Awaitable[bytes]:
         """Read the FORMAT_DESCRIPTION event of a stored binlog file."""
         ...
 
-    def wait_for_new_events(self, visible: VisibleEnd, /) -> Awaitable[None]:
+    def wait_for_new_events(self, visible: ReadableBinlogEnd, /) -> Awaitable[None]:
         """Wait until the channel has received another complete transaction, that is, until its
         readable end differs from `visible`.
         """
         ...
 
 
-class Reply(Protocol):
+class MemberCallReply(Protocol):
     """Another member's answer to a call."""
 
     @property
@@ -58,10 +58,10 @@ class MemberCalls(Protocol):
         timeout: float = 10.0,  # noqa: ASYNC109 - across processes, not within this one
         *,
         repeatable: bool = False,
-    ) -> Reply: ...
+    ) -> MemberCallReply: ...
 
 
-def numbered(channels: Iterable[Channel], number: int) -> Channel:
+def find_channel_by_number(channels: Iterable[Channel], number: int) -> Channel:
     """Find the channel with this number. Raises ChannelRemovedError if there is none."""
     found = next((each for each in channels if each.number == number), None)
     if found is None:

@@ -35,7 +35,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.growth import LogGrowthEstimator
-from kingbus.retention.protocols import Channel, MemberCalls, numbered
+from kingbus.retention.protocols import Channel, MemberCalls, find_channel_by_number
 from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
 from kingbus.retention.replica_tracker import (
     IDLE_MEMBER_POLL_SECONDS,
@@ -43,17 +43,17 @@ from kingbus.retention.replica_tracker import (
     RECENTLY_ATTACHED_SECONDS,
     ReplicaTracker,
 )
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.command import FILE_NAME_RANGES_VERSION
-from kingbus.state.recoveries import list_recovery_retention_needs
+from kingbus.state.changes import ReadableBinlogEnd
+from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
+from kingbus.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.state.retention import (
-    Decision,
-    Policy,
+    NodeDiskUsage,
+    PurgeDecision,
     ReplicaRetentionNeed,
     RetentionClock,
-    Usage,
+    RetentionPolicy,
     compute_database_budget,
-    decide,
+    decide_automatic_purge,
     purge_before,
     purge_to,
 )
@@ -95,20 +95,20 @@ class SeenReplica:
     """A replica that some node has seen, and how soon a binlog file that it still needs will be
     purged.
 
-    `bytes_left` is how much more binlog can be written until then, and `seconds_left` is how long
-    that takes at the current write rate.
+    `bytes_until_file_purged` is how much more binlog can be written until then, and
+    `seconds_until_file_purged` is how long that takes at the current write rate.
     """
 
-    need: ReplicaRetentionNeed
-    bytes_left: int
-    seconds_left: float | None
-    is_cut_off: bool = False
+    retention_need: ReplicaRetentionNeed
+    bytes_until_file_purged: int
+    seconds_until_file_purged: float | None
+    needs_purged_file: bool = False
 
 
-class Disk(Protocol):
+class DiskUsageMeter(Protocol):
     """Reports the disk space that the log and the state database take on this node."""
 
-    def usage(self) -> Usage:
+    def usage(self) -> NodeDiskUsage:
         """Return the current disk usage without blocking."""
         ...
 
@@ -132,11 +132,11 @@ class Purger:
         *,
         node: Node,
         relay: ChannelLog,
-        disk: Disk,
+        disk: DiskUsageMeter,
         transport: MemberCalls,
         others: Callable[[], Sequence[int]],
         channels: Callable[[], Iterable[Channel]],
-        policy: Policy,
+        policy: RetentionPolicy,
         clock: Callable[[], float] = time.time,
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
         departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple,
@@ -147,7 +147,7 @@ class Purger:
             channels=channels,
             hosts=hosts,
             departures=departures,
-            unseen_seconds=policy.replica_seconds,
+            unseen_seconds=policy.absent_replica_wait_seconds,
             answered=self._record_member_disk_limit,
         )
         self._growth = LogGrowthEstimator()
@@ -179,13 +179,13 @@ class Purger:
 
         Returns None if nothing is written, and during the first ten minutes.
         """
-        if not self._growth.is_settled:
+        if not self._growth.has_enough_samples:
             return None
         return self._growth.estimate_seconds_to_grow(
             self._get_effective_disk_usage().projected_log_capacity, trio.current_time()
         )
 
-    def _all(self) -> list[Channel]:
+    def _list_channels(self) -> list[Channel]:
         return list(self._channels())
 
     @property
@@ -196,7 +196,7 @@ class Purger:
         All replication channels share one Raft log, which shrinks only from its start, so purging
         newer files of other channels would not help.
         """
-        channels = self._all()
+        channels = self._list_channels()
         held = [each for each in channels if each.state.files]
         if not held:
             return True
@@ -207,17 +207,17 @@ class Purger:
             oldest, self._find_first_retainable_index()
         )
 
-    def _seen(self) -> dict[int, VisibleEnd]:
+    def _visible_end_by_channel(self) -> dict[int, ReadableBinlogEnd]:
         """Return the end of the last complete transaction of each replication channel, by channel
         number.
         """
-        return {each.number: each.state.visible for each in self._all()}
+        return {each.number: each.state.visible for each in self._list_channels()}
 
-    async def _wait_for_new_events(self, seen: Mapping[int, VisibleEnd]) -> None:
+    async def _wait_for_new_events(self, seen: Mapping[int, ReadableBinlogEnd]) -> None:
         """Wait until any replication channel's last complete transaction differs from the one
         recorded in `seen`.
         """
-        channels = self._all()
+        channels = self._list_channels()
         if any(each.state.visible != seen.get(each.number) for each in channels):
             return
         if len(channels) == 1:
@@ -250,11 +250,11 @@ class Purger:
     async def _monitor_disk_and_replicas(self) -> None:
         first, next_poll = 0, trio.current_time()
         while True:
-            seen, files = self._seen(), self._relay.state.files
+            seen, files = self._visible_end_by_channel(), self._relay.state.files
             await self._disk.measure()
-            self._growth.note(self._disk.usage(), trio.current_time())
+            self._growth.record_disk_usage(self._disk.usage(), trio.current_time())
             if trio.current_time() >= next_poll or (files and files[0].ordinal != first):
-                self.replicas.check()
+                self.replicas.prune_replicas_and_dumps()
                 first = files[0].ordinal if files else 0
                 next_poll = trio.current_time() + REPLICA_CHECK_SECONDS
             await trio.sleep(DISK_POLL_SECONDS)
@@ -263,8 +263,8 @@ class Purger:
 
     async def _poll_members_forever(self) -> None:
         while True:
-            seen = self._seen()
-            await self.replicas.ask_all()
+            seen = self._visible_end_by_channel()
+            await self.replicas.exchange_with_all_members()
             self._has_asked = True
             await trio.sleep(MEMBER_POLL_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
@@ -276,7 +276,7 @@ class Purger:
 
     async def _keep_purging(self) -> None:
         while True:
-            seen = self._seen()
+            seen = self._visible_end_by_channel()
             try:
                 await self._purge_by_policy()
                 await self._compact_file_names()
@@ -292,9 +292,10 @@ class Purger:
         all nodes support that format.
         """
         members = self._relay.state.members
-        for channel in self._all():
+        for channel in self._list_channels():
             if channel.state.should_compact_file_names and all(
-                each in members and members[each].command_version >= FILE_NAME_RANGES_VERSION
+                each in members
+                and members[each].command_version >= MIN_VERSION_FOR_FILE_NAME_RANGES
                 for each in self._others()
             ):
                 command = Command(pack_names=PackNames(channel=channel.number))
@@ -318,13 +319,13 @@ class Purger:
         asked: Any = json.loads(body)
         usage = self._disk.usage()
         answer = {
-            "first_needed": usage.first_needed(),
+            "first_needed": usage.oldest_index_that_fits(),
             "reserve_bytes": usage.reserve_bytes,
-            "replicas": self.replicas.exchange(asked["replicas"]),
+            "replicas": self.replicas.exchange_replica_table(asked["replicas"]),
         }
         return json.dumps(answer).encode()
 
-    def _get_effective_disk_usage(self) -> Usage:
+    def _get_effective_disk_usage(self) -> NodeDiskUsage:
         """Return this node's disk usage, as if its `reserve-data-size` were the smallest value
         among all nodes.
         """
@@ -343,11 +344,11 @@ class Purger:
         `reserve-data-size`.
         """
         needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
-        return max([self._get_effective_disk_usage().first_needed(), *needed])
+        return max([self._get_effective_disk_usage().oldest_index_that_fits(), *needed])
 
     async def _purge_by_policy(self) -> None:
         async with self._proposing:
-            channels = self._all()
+            channels = self._list_channels()
             for each in channels:
                 made = self._decide_policy_purge(each)
                 # Collect the replicas' current positions, and decide again with them, only once a
@@ -357,23 +358,27 @@ class Purger:
                     made = self._decide_policy_purge(each, self._list_retention_needs(each))
                     await self._propose_purge(each, made)
                 if len(channels) > 1:
-                    if made.is_too_large:
+                    if made.is_current_file_too_large:
                         await self._cut_open_file(each)
                     await self._mark_cut_position(each)
 
     def _list_retention_needs(self, channel: Channel) -> list[ReplicaRetentionNeed]:
-        seen = [each for each in self.replicas.needs() if each.channel == channel.number]
+        seen = [
+            each for each in self.replicas.list_retention_needs() if each.channel == channel.number
+        ]
         users, files = self._relay.state.users, channel.state.files
-        return [*seen, *list_recovery_retention_needs(users, files, channel.number)]
+        return [*seen, *iter_files_needed_by_recoveries(users, files, channel.number)]
 
     def _decide_policy_purge(
         self, channel: Channel, needs: Iterable[ReplicaRetentionNeed] = ()
-    ) -> Decision:
-        return decide(
+    ) -> PurgeDecision:
+        return decide_automatic_purge(
             channel.state.files,
             reserve_index=self._find_first_retainable_index(),
             # Purges by age wait until the other members have reported the replicas that they know.
-            policy=self._policy if self._has_asked else replace(self._policy, keep_seconds=None),
+            policy=self._policy
+            if self._has_asked
+            else replace(self._policy, file_age_seconds_max=None),
             needs=needs,
             now=self._calendar.now(self._clock(), trio.current_time()),
         )
@@ -385,7 +390,7 @@ class Purger:
         old, open file would otherwise keep the other channels' purged events on disk.
         """
         row = channel.state.files[-1]
-        description = await channel.description(row)
+        description = await channel.read_format_description(row)
         state, index, usage = (
             channel.state,
             self._find_first_retainable_index(),
@@ -404,8 +409,8 @@ class Purger:
                 return
             # Purge the binlog file up to the position that `_mark_cut_position` saved earlier, if
             # that frees enough disk space. Otherwise purge all events that the file has so far.
-            is_marked = state.cut_mark_log_index + 1 >= index
-            index = (state.cut_mark_log_index if is_marked else row.last_index) + 1
+            is_marked = state.pending_partial_purge_index + 1 >= index
+            index = (state.pending_partial_purge_index if is_marked else row.last_index) + 1
         if state.in_transaction and not is_marked:
             left = (
                 usage.target
@@ -470,24 +475,24 @@ class Purger:
         if not state.files or state.in_transaction:
             return
         row, usage = state.files[-1], self._get_effective_disk_usage()
-        since = max(row.first_index, state.cut_mark_log_index)
+        since = max(row.first_index, state.pending_partial_purge_index)
         if (
             row.last_index <= since
             or usage.count_retained_bytes_from(since) * CUT_MARKS_PER_RESERVE < usage.target
         ):
             return
-        description = await channel.description(row)
+        description = await channel.read_format_description(row)
         if description:
             mark = Purge(channel=channel.number, description=description, mark=True)
             await propose_and_apply(self._node, Command(purge=mark))
 
-    async def _propose_purge(self, channel: Channel, made: Decision) -> None:
+    async def _propose_purge(self, channel: Channel, made: PurgeDecision) -> None:
         if not made.reason or made.first is None:
             return
-        if made.cut_off:
+        if made.replicas_losing_files:
             _log.warning(
                 "replicas are cut off: this purge removes binlog files that they still need",
-                replicas=",".join(made.cut_off),
+                replicas=",".join(made.replicas_losing_files),
                 reason=made.reason,
                 first_file=made.first.served_name,
             )
@@ -505,13 +510,13 @@ class Purger:
         """
         async with self._proposing:
             made = await self._decide_purge_to_file(name, channel)
-            await self._propose_purge(numbered(self._channels(), channel), made)
+            await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
         """Purge the files that were completely received before the Unix time `seconds`."""
         async with self._proposing:
             made = await self._decide_purge_before_time(seconds, channel)
-            await self._propose_purge(numbered(self._channels(), channel), made)
+            await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
 
     async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[SeenReplica]:
         """List the replicas that a purge up to the file `target`, or before the time `target`,
@@ -526,43 +531,50 @@ class Purger:
         return [
             each
             for each in self.seen()
-            if each.need.channel == channel and each.need.replica in made.cut_off
+            if each.retention_need.channel == channel
+            and each.retention_need.replica in made.replicas_losing_files
         ]
 
-    async def _decide_purge_to_file(self, name: str, channel: int) -> Decision:
-        state = numbered(self._channels(), channel).state
+    async def _decide_purge_to_file(self, name: str, channel: int) -> PurgeDecision:
+        state = find_channel_by_number(self._channels(), channel).state
         target = state.find_file_by_name(name)
         if target is None:
             raise UnknownFileError(f"no such file: {name}")
-        await self.replicas.ask_all()
+        await self.replicas.exchange_with_all_members()
         # Look the file up again, because it may have been purged while the other nodes were asked.
-        of = numbered(self._channels(), channel)
+        of = find_channel_by_number(self._channels(), channel)
         target = of.state.file(target.ordinal)
         if target is None:
-            return Decision()
+            return PurgeDecision()
         return purge_to(
             of.state.files, target, self._refresh_retention_needs(of), RECENTLY_ATTACHED_SECONDS
         )
 
-    async def _decide_purge_before_time(self, seconds: float, channel: int) -> Decision:
-        await self.replicas.ask_all()
-        of = numbered(self._channels(), channel)
+    async def _decide_purge_before_time(self, seconds: float, channel: int) -> PurgeDecision:
+        await self.replicas.exchange_with_all_members()
+        of = find_channel_by_number(self._channels(), channel)
         needs, now = self._refresh_retention_needs(of), self._clock()
         return purge_before(of.state.files, seconds, needs, RECENTLY_ATTACHED_SECONDS, now=now)
 
     def seen(self) -> list[SeenReplica]:
         """List the replicas of all channels that any member has seen, as of the last check."""
         self.replicas.record_attached_replicas()
-        return [each for each in self._seen_replicas() if each.need.replica != ARCHIVE_READER_NAME]
+        return [
+            each
+            for each in self._seen_replicas()
+            if each.retention_need.replica != ARCHIVE_READER_NAME
+        ]
 
     def _seen_replicas(self) -> list[SeenReplica]:
         usage, now = self._get_effective_disk_usage(), trio.current_time()
-        files = {each.number: each.state.files for each in self._all()}
+        files = {each.number: each.state.files for each in self._list_channels()}
         sources = {
-            (it.source_uuid, each.number) for each in self._all() if (it := each.state.source)
+            (it.source_uuid, each.number)
+            for each in self._list_channels()
+            if (it := each.state.source)
         }
         found = []
-        for need in self.replicas.needs():
+        for need in self.replicas.list_retention_needs():
             if (need.replica, need.channel) in sources:
                 continue  # This replica has become the source.
             held: Sequence[FileRow] = files.get(need.channel) or ()
@@ -570,10 +582,12 @@ class Purger:
             left = usage.bytes_until_purge(need.index) if is_held else 0
             found.append(
                 SeenReplica(
-                    need=need,
-                    bytes_left=left,
-                    seconds_left=self._growth.estimate_seconds_to_grow(left, now) if left else 0.0,
-                    is_cut_off=not is_held,
+                    retention_need=need,
+                    bytes_until_file_purged=left,
+                    seconds_until_file_purged=self._growth.estimate_seconds_to_grow(left, now)
+                    if left
+                    else 0.0,
+                    needs_purged_file=not is_held,
                 )
             )
         return found
@@ -605,18 +619,22 @@ class Purger:
         metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.clear()
         metrics.REPLICA_REFUSED.clear()
         for replica in self._seen_replicas():
-            need, left = replica.need, replica.bytes_left
+            need, left = replica.retention_need, replica.bytes_until_file_purged
             is_known = need.channel == 0 or need.channel in named
             if is_known and need.replica != ARCHIVE_READER_NAME:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
-                if replica.seconds_left is not None:
+                if replica.seconds_until_file_purged is not None:
                     # Report at least one second for a replica that is not cut off, because alerts
                     # take 0 to mean that its file is purged.
-                    seconds = 0.0 if replica.is_cut_off else max(1.0, replica.seconds_left)
+                    seconds = (
+                        0.0
+                        if replica.needs_purged_file
+                        else max(1.0, replica.seconds_until_file_purged)
+                    )
                     metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(seconds)
-                if need.refusal:
-                    metrics.REPLICA_REFUSED.labels(*labels, need.refusal).set(1)
+                if need.dump_refusal_reason:
+                    metrics.REPLICA_REFUSED.labels(*labels, need.dump_refusal_reason).set(1)
             if need.channel == 0:
                 metrics.REPLICA_BYTES_UNTIL_CUT_OFF.labels(need.replica).set(left)
             elif need.channel in named:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
-from kingbus.retention.departures import OTHER, REPLICA_REFUSAL_REASONS
+from kingbus.retention.departures import REFUSAL_OTHER, REPLICA_REFUSAL_REASONS
 from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.texts import escape_and_truncate
 
@@ -50,11 +50,11 @@ class _ReplicaObservation:
     index: int  # This is the first Raft log index of the binlog file that the replica is reading.
     seen_at: float
     host: str = ""
-    is_forgotten: bool = False
-    refusal: str = ""
+    is_no_longer_tracked: bool = False
+    dump_refusal_reason: str = ""
 
 
-class ReplicaNeeds:
+class ReplicaPositionTable:
     """The table of replicas that any node has seen. `clock` is monotonic; nodes exchange ages, not
     times.
     """
@@ -64,7 +64,9 @@ class ReplicaNeeds:
         # The last observation of each replica is keyed by its UUID and channel number.
         self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
 
-    def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
+    def record_attached_replica(
+        self, replica: str, index: int, channel: int = 0, host: str = ""
+    ) -> None:
         """Record that a replica is connected to this node now, and is reading the binlog file that
         begins at the Raft log index `index`.
         """
@@ -81,13 +83,16 @@ class ReplicaNeeds:
         known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
         # Move the time of an error 1236 forward, so that it wins over other nodes' reports that the
         # replica was still attached.
-        if need.refusal:
+        if need.dump_refusal_reason:
             seen_at = min(now, seen_at + REPORT_DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
             self._store_observation(
                 key,
                 _ReplicaObservation(
-                    need.index, seen_at, _sanitize_host(need.host), refusal=need.refusal
+                    need.index,
+                    seen_at,
+                    _sanitize_host(need.host),
+                    dump_refusal_reason=need.dump_refusal_reason,
                 ),
             )
 
@@ -96,7 +101,7 @@ class ReplicaNeeds:
         unknown or forgotten.
         """
         known = self._sights.get((replica, channel))
-        return None if known is None or known.is_forgotten else known.index
+        return None if known is None or known.is_no_longer_tracked else known.index
 
     def merge(self, reported: Iterable[ReplicaRetentionNeed]) -> None:
         """Merge the replica positions that another node has reported, keeping the newest
@@ -118,7 +123,11 @@ class ReplicaNeeds:
             margin = STALE_REPORT_MARGIN_SECONDS if may_be_echo else 0
             if known is None or seen_at - margin > known.seen_at:
                 sight = _ReplicaObservation(
-                    need.index, seen_at, need.host, need.is_forgotten, need.refusal
+                    need.index,
+                    seen_at,
+                    need.host,
+                    need.is_no_longer_tracked,
+                    need.dump_refusal_reason,
                 )
                 self._store_observation(key, sight)
 
@@ -131,7 +140,7 @@ class ReplicaNeeds:
         The replica stays in the table with a flag, which spreads to all nodes. Nodes of earlier
         versions treat it as a replica that reads the file at `index`.
         """
-        sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_forgotten=True)
+        sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_no_longer_tracked=True)
         self._store_observation((replica, channel), sight)
 
     def _store_observation(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
@@ -157,7 +166,7 @@ class ReplicaNeeds:
         kept = sorted(ranks, key=ranks.__getitem__)[:TRACKED_REPLICAS_MAX]
         self._sights = {key: self._sights[key] for key in kept}
 
-    def forget(self, *, unseen_seconds: float, channels: Container[int]) -> None:
+    def drop_stale_replicas(self, *, unseen_seconds: float, channels: Container[int]) -> None:
         """Drop replicas that were not seen for this time, or whose channel is not listed."""
         oldest = self._clock() - unseen_seconds
         self._sights = {
@@ -166,11 +175,11 @@ class ReplicaNeeds:
             if sight.seen_at >= oldest and key[1] in channels
         }
 
-    def all(self) -> list[ReplicaRetentionNeed]:
+    def list_unforgotten_replicas(self) -> list[ReplicaRetentionNeed]:
         """List the position of each replica for which binlog files are kept, ordered by UUID."""
-        return [each for each in self.table() if not each.is_forgotten]
+        return [each for each in self.list_all_replicas() if not each.is_no_longer_tracked]
 
-    def table(self) -> list[ReplicaRetentionNeed]:
+    def list_all_replicas(self) -> list[ReplicaRetentionNeed]:
         """List every known replica with the binlog file that it needs, ordered by UUID, for sending
         to other nodes. Replicas flagged as forgotten are included, so that the other nodes forget
         them too.
@@ -184,8 +193,8 @@ class ReplicaNeeds:
                 seen_seconds_ago=now - sight.seen_at,
                 channel=channel,
                 host=sight.host,
-                is_forgotten=sight.is_forgotten,
-                refusal=sight.refusal,
+                is_no_longer_tracked=sight.is_no_longer_tracked,
+                dump_refusal_reason=sight.dump_refusal_reason,
             )
             for (replica, channel), sight in sorted(self._sights.items())
         ]
@@ -203,7 +212,7 @@ def is_forgotten_or_refused(entry: ReplicaRetentionNeed | _ReplicaObservation) -
     """Return whether a replica's record says that no files need be kept for it, or that it was
     refused with error 1236.
     """
-    return entry.is_forgotten or bool(entry.refusal)
+    return entry.is_no_longer_tracked or bool(entry.dump_refusal_reason)
 
 
 def encode_needs(needs: Sequence[ReplicaRetentionNeed]) -> list[list[Any]]:
@@ -218,8 +227,8 @@ def _encode_need(need: ReplicaRetentionNeed) -> list[Any]:
     last = [
         need.channel,
         need.host,
-        int(need.is_forgotten),
-        REPLICA_REFUSAL_REASONS.index(need.refusal),
+        int(need.is_no_longer_tracked),
+        REPLICA_REFUSAL_REASONS.index(need.dump_refusal_reason),
     ]
     while last and not last[-1]:
         last.pop()
@@ -252,8 +261,8 @@ def _decode_need(reported: Any) -> ReplicaRetentionNeed | None:
             seen_seconds_ago=age,
             channel=int(rest[0]) if rest else 0,
             host=escape_and_truncate(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
-            is_forgotten=len(rest) > 2 and bool(rest[2]),
-            refusal=_decode_refusal(int(rest[3])) if len(rest) > 3 else "",
+            is_no_longer_tracked=len(rest) > 2 and bool(rest[2]),
+            dump_refusal_reason=_decode_refusal(int(rest[3])) if len(rest) > 3 else "",
         )
     except (TypeError, ValueError, OverflowError):
         return None
@@ -263,4 +272,8 @@ def _decode_refusal(number: int) -> str:
     """Decode the number of a refusal's reason. An unknown number, from a later version, becomes
     OTHER.
     """
-    return REPLICA_REFUSAL_REASONS[number] if 0 <= number < len(REPLICA_REFUSAL_REASONS) else OTHER
+    return (
+        REPLICA_REFUSAL_REASONS[number]
+        if 0 <= number < len(REPLICA_REFUSAL_REASONS)
+        else REFUSAL_OTHER
+    )

@@ -15,10 +15,10 @@ from kingbus import log
 from kingbus.beat import next_aligned_time
 from kingbus.errors import KingbusError
 from kingbus.retention.departures import REFUSAL_PURGED, ReplicaDisconnect
-from kingbus.retention.protocols import Channel, MemberCalls, numbered
+from kingbus.retention.protocols import Channel, MemberCalls, find_channel_by_number
 from kingbus.retention.replica_needs import (
     ARCHIVE_READER_NAME,
-    ReplicaNeeds,
+    ReplicaPositionTable,
     decode_needs,
     encode_needs,
 )
@@ -85,23 +85,23 @@ class ReplicaTracker:
         self._departures = departures
         self._unseen_seconds = unseen_seconds
         self._answered = answered
-        self._needs = ReplicaNeeds(trio.current_time)
+        self._needs = ReplicaPositionTable(trio.current_time)
         # This flag says whether replicas have disconnected that the other nodes have not been told
         # about.
         self._has_departures = False
         self._telling = trio.Lock()
 
-    def needs(self) -> Sequence[ReplicaRetentionNeed]:
+    def list_retention_needs(self) -> Sequence[ReplicaRetentionNeed]:
         """Return the file that each known replica needs, as of the last check."""
-        return self._needs.all()
+        return self._needs.list_unforgotten_replicas()
 
-    def exchange(self, theirs: object) -> object:
+    def exchange_replica_table(self, theirs: object) -> object:
         """Merge another node's list of replicas and the binlog files that they need (`theirs`) into
         this node's list. Return the combined list, ready for JSON, as the reply to that node.
         """
         self._merge_needs(theirs)
         self.record_attached_replicas()
-        return encode_needs(self._needs.table())
+        return encode_needs(self._needs.list_all_replicas())
 
     async def run(self) -> None:
         """Keep telling the other nodes which replicas have disconnected from this node, until
@@ -121,9 +121,9 @@ class ReplicaTracker:
             self._record_disconnects()
             if self._has_departures:
                 self._has_departures = False
-                await self.ask_all()
+                await self.exchange_with_all_members()
 
-    def check(self) -> None:
+    def prune_replicas_and_dumps(self) -> None:
         """End the dumps whose files were purged, and forget the replicas that no longer need any
         file.
         """
@@ -131,7 +131,7 @@ class ReplicaTracker:
         for each in self._channels():
             each.end_dumps_in_purged_files()
         self._forget_promoted_replicas()
-        self._needs.forget(
+        self._needs.drop_stale_replicas(
             unseen_seconds=self._unseen_seconds,
             channels={each.number for each in self._channels()},
         )
@@ -143,9 +143,11 @@ class ReplicaTracker:
             for each in self._channels()
             if (source := each.state.source) is not None and each.state.files
         }
-        for need in self._needs.all():
+        for need in self._needs.list_unforgotten_replicas():
             index = sources.get((need.replica, need.channel))
-            seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_MEMBER_POLL_SECONDS
+            seconds = (
+                REFUSED_SOURCE_SECONDS if need.dump_refusal_reason else 2 * IDLE_MEMBER_POLL_SECONDS
+            )
             if index is not None and need.seen_seconds_ago > seconds:
                 # Date the "forgotten" flag just after the replica was last seen, not now. This node
                 # may lag, and a newer sighting of that server as a replica on another node must
@@ -153,18 +155,20 @@ class ReplicaTracker:
                 ago = need.seen_seconds_ago - 2 * MEMBER_POLL_SECONDS
                 self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
-    async def ask_all(self, seconds_max: float = MEMBER_REPLY_TIMEOUT_SECONDS) -> None:
+    async def exchange_with_all_members(
+        self, seconds_max: float = MEMBER_REPLY_TIMEOUT_SECONDS
+    ) -> None:
         """Exchange the table of replicas with all other members, waiting at most `seconds_max`."""
         others = self._others()
         if not others:
             return
-        body = json.dumps({"replicas": encode_needs(self._needs.table())}).encode()
+        body = json.dumps({"replicas": encode_needs(self._needs.list_all_replicas())}).encode()
         with trio.move_on_after(seconds_max):
             async with trio.open_nursery() as nursery:
                 for member_id in others:
-                    nursery.start_soon(self._ask, member_id, body)
+                    nursery.start_soon(self._exchange_with_member, member_id, body)
 
-    async def _ask(self, member_id: int, body: bytes) -> None:
+    async def _exchange_with_member(self, member_id: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(
                 member_id,
@@ -186,12 +190,14 @@ class ReplicaTracker:
                 why=error,
             )
 
-    def table(self) -> list[ReplicaRetentionNeed]:
+    def list_replicas_to_save(self) -> list[ReplicaRetentionNeed]:
         """Return the known replicas and the binlog files that they need, to be saved to disk across
         a restart. The archive's entry is left out, because the archive reports its position again
         by itself.
         """
-        return [each for each in self._needs.table() if each.replica != ARCHIVE_READER_NAME]
+        return [
+            each for each in self._needs.list_all_replicas() if each.replica != ARCHIVE_READER_NAME
+        ]
 
     def restore(self, table: Iterable[ReplicaRetentionNeed]) -> None:
         """Load the list of replicas and their needed binlog files that was saved to disk before
@@ -211,11 +217,13 @@ class ReplicaTracker:
             for replica, file in each.attached():
                 row = each.state.find_file_by_name(file)
                 if replica and row is not None:
-                    self._needs.see(replica, row.first_index, each.number, hosts.get(replica, ""))
+                    self._needs.record_attached_replica(
+                        replica, row.first_index, each.number, hosts.get(replica, "")
+                    )
 
     def _record_disconnects(self) -> None:
         for number, departure in self._departures():
-            self._record_disconnect(numbered(self._channels(), number), departure)
+            self._record_disconnect(find_channel_by_number(self._channels(), number), departure)
 
     def _record_disconnect(self, channel: Channel, left: ReplicaDisconnect) -> None:
         state = channel.state
@@ -241,7 +249,7 @@ class ReplicaTracker:
                 seen_seconds_ago=left.seconds_ago,
                 channel=channel.number,
                 host=left.host,
-                refusal=left.refusal,
+                dump_refusal_reason=left.refusal,
             )
             self._needs.record_departure(need)
             self._has_departures = True
@@ -249,34 +257,36 @@ class ReplicaTracker:
     async def forget_replica(self, replica: str, *, channel: int = 0) -> None:
         """Stop keeping binlog files for a replica that will not return.
 
-        Raises UnknownReplicaError or AttachedError.
+        Raises UnknownReplicaError or ReplicaStillAttachedError.
         """
         self.record_attached_replicas()
-        await self.ask_all()
-        known = (each for each in self._needs.all() if each.channel == channel)
+        await self.exchange_with_all_members()
+        known = (
+            each for each in self._needs.list_unforgotten_replicas() if each.channel == channel
+        )
         need = next((each for each in known if each.replica == replica), None)
         if need is None or replica == ARCHIVE_READER_NAME:
             raise UnknownReplicaError(
                 f"no replica {replica} has been seen by any node of the cluster"
             )
-        if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.refusal:
+        if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.dump_refusal_reason:
             raise ReplicaStillAttachedError(
                 f"replica {replica} is attached, or was a moment ago",
                 hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
-        files = numbered(self._channels(), channel).state.files
+        files = find_channel_by_number(self._channels(), channel).state.files
         self._needs.forget_replica(replica, files[-1].first_index if files else 0, channel)
-        await self.ask_all()
+        await self.exchange_with_all_members()
 
     def replicas_seen(self, channel: int = 0) -> set[str]:
         """Return the UUIDs of a channel's replicas on all members, as of the last check."""
         self.record_attached_replicas()
         return {
             need.replica
-            for need in self._needs.all()
+            for need in self._needs.list_unforgotten_replicas()
             if need.channel == channel
             and need.seen_seconds_ago <= 2 * IDLE_MEMBER_POLL_SECONDS
-            and not need.refusal
+            and not need.dump_refusal_reason
         }
 
     async def fetch_attached_replicas(self, channel: int) -> Sequence[str]:
@@ -285,11 +295,13 @@ class ReplicaTracker:
         """
         began = trio.current_time()
         self.record_attached_replicas()
-        await self.ask_all(RPC_TIMEOUT_SECONDS_MAX)
-        needs = self._needs.all()
+        await self.exchange_with_all_members(RPC_TIMEOUT_SECONDS_MAX)
+        needs = self._needs.list_unforgotten_replicas()
         seconds = trio.current_time() - began
         return [
             need.replica
             for need in needs
-            if need.channel == channel and need.seen_seconds_ago <= seconds and not need.refusal
+            if need.channel == channel
+            and need.seen_seconds_ago <= seconds
+            and not need.dump_refusal_reason
         ]

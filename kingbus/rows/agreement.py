@@ -11,14 +11,14 @@ from typing import Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog import charsets
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, MappedTable
 
 FIXED_BINARY_TYPE_SIZES: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """MariaDB's types that are logged as BINARY of this length."""
 
-BLOBS: Final = {
+LENGTH_PREFIX_BYTES_BY_BLOB_TYPE: Final = {
     size + kind: prefix
     for prefix, size in enumerate(("tiny", "", "medium", "long"), 1)
     for kind in ("blob", "text")
@@ -27,7 +27,7 @@ _GEOMETRY_TYPES: Final = (
     "geometry point linestring polygon multipoint multilinestring multipolygon"
     " geometrycollection geomcollection"
 )
-LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
+BINLOG_TYPES_BY_SQL_TYPE: Final[dict[str, tuple[int, ...]]] = {
     "tinyint": (FIELD_TYPE.TINY,),
     "smallint": (FIELD_TYPE.SHORT,),
     "mediumint": (FIELD_TYPE.INT24,),
@@ -48,7 +48,7 @@ LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
     "vector": (VECTOR, FIELD_TYPE.VARCHAR),
     **dict.fromkeys(("char", "binary", *FIXED_BINARY_TYPE_SIZES), (FIELD_TYPE.STRING,)),
     **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
-    **dict.fromkeys(BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
+    **dict.fromkeys(LENGTH_PREFIX_BYTES_BY_BLOB_TYPE, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
     **dict.fromkeys(_GEOMETRY_TYPES.split(), (FIELD_TYPE.GEOMETRY,)),
 }
 _ENUM_MEMBER_PATTERN: Final = re.compile(r"'((?:[^']|'')*)'")
@@ -56,41 +56,41 @@ _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(r"''|\\[\\0nr]")
 _CHARACTERS_BY_ESCAPE: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
 
 
-def check_table_map_matches(table: MappedTable, defined: Sequence[Definition]) -> None:
+def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefinition]) -> None:
     """Check that a table map matches today's definition.
 
-    Raises AlteredError, or InexactError for a column whose type is not supported.
+    Raises TableAlteredError, or NotReproducibleInSqlError for a column whose type is not supported.
     """
     name = f"{table.schema}.{table.name}"
     visible = [each for each in defined if not each.is_hidden]
     if not visible:
-        raise AlteredError(f"the table {name} does not exist, or this user may not see it")
+        raise TableAlteredError(f"the table {name} does not exist, or this user may not see it")
     if len(table.columns) not in {len(visible), len(defined)}:
-        raise AlteredError(
+        raise TableAlteredError(
             f"{name} was altered: it had {len(table.columns)} columns and now has {len(visible)}, "
             "so its logged rows do not fit"
         )
     for column, now in zip(table.columns, visible, strict=False):
         # SQL shows and compares YEAR(2) without the century that it stores.
-        if now.type not in LOGGED_AS or now.declared == "year(2)":
-            raise InexactError(
-                f"column {now.name} of {name} has the type {now.declared},"
+        if now.type not in BINLOG_TYPES_BY_SQL_TYPE or now.declared_type == "year(2)":
+            raise NotReproducibleInSqlError(
+                f"column {now.name} of {name} has the type {now.declared_type},"
                 " whose values cannot be written back exactly"
             )
         if difference := describe_column_difference(column, now):
-            raise AlteredError(f"{name} was altered: column {now.name} {difference}")
+            raise TableAlteredError(f"{name} was altered: column {now.name} {difference}")
 
 
-def describe_column_difference(column: Column, now: Definition) -> str:
+def describe_column_difference(column: Column, now: ColumnDefinition) -> str:
     """Describe how a logged column differs from a definition of a supported type, or return ""."""
-    if column.is_named and column.name.lower() != now.name.lower():
+    if column.has_logged_name and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
-    if column.type not in LOGGED_AS[now.type]:
+    if column.type not in BINLOG_TYPES_BY_SQL_TYPE[now.type]:
         return f"had another type than {now.type} when the rows were logged"
-    if column.collation is not None and column.collation not in now.collations:
+    if column.collation is not None and column.collation not in now.charset_collation_ids:
         return f"had another character set than {now.charset} when the rows were logged"
     if not _has_same_size(column, now):
-        return f"had another size than {now.declared} when the rows were logged"
+        return f"had another size than {now.declared_type} when the rows were logged"
     if now.type != "year" and column.is_unsigned not in {None, now.is_unsigned}:
         return "was unsigned" if column.is_unsigned else "was signed"
     if column.is_nullable != now.is_nullable:
@@ -100,7 +100,7 @@ def describe_column_difference(column: Column, now: Definition) -> str:
     return "" if has_same_members(column, now) else "had other members"
 
 
-def _has_same_size(column: Column, now: Definition) -> bool:
+def _has_same_size(column: Column, now: ColumnDefinition) -> bool:
     high, low = divmod(column.metadata, 256)
     match column.type:
         case FIELD_TYPE.NEWDECIMAL:
@@ -110,24 +110,24 @@ def _has_same_size(column: Column, now: Definition) -> bool:
         case FIELD_TYPE.TIME2 | FIELD_TYPE.DATETIME2 | FIELD_TYPE.TIMESTAMP2:
             return low == now.precision
         case FIELD_TYPE.TIME | FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
-            return not now.precision or "mariadb-5.3" in now.declared
+            return not now.precision or "mariadb-5.3" in now.declared_type
         case FIELD_TYPE.STRING:
-            return column.char_bytes == FIXED_BINARY_TYPE_SIZES.get(now.type, now.octets)
+            return column.char_bytes == FIXED_BINARY_TYPE_SIZES.get(now.type, now.max_length_bytes)
     if now.type in {"varchar", "varbinary"}:
-        return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.octets
-    return BLOBS.get(now.type, low) == low
+        return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.max_length_bytes
+    return LENGTH_PREFIX_BYTES_BY_BLOB_TYPE.get(now.type, low) == low
 
 
-def parse_enum_members(column: Definition) -> list[str]:
+def parse_enum_members(column: ColumnDefinition) -> list[str]:
     """Return the members of an ENUM or a SET column."""
-    found = _ENUM_MEMBER_PATTERN.findall(column.declared)
+    found = _ENUM_MEMBER_PATTERN.findall(column.declared_type)
     return [
         _ESCAPE_SEQUENCE_PATTERN.sub(lambda escape: _CHARACTERS_BY_ESCAPE[escape[0]], each)
         for each in found
     ]
 
 
-def has_same_members(column: Column, now: Definition) -> bool:
+def has_same_members(column: Column, now: ColumnDefinition) -> bool:
     """Tell whether the logged members of an ENUM or SET still have their numbers.
 
     Members that were added at the end are allowed, because they do not change the other numbers.

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from kingbus.rows.definitions import Definition
-from kingbus.statements.course import Step
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.statements.course import LoggedDdlStatement
 
 
-class Unknown(StrEnum):
+class UnloggedColumnAttribute(StrEnum):
     """A part of a column's definition that only the optional metadata of a table map shows."""
 
     MEMBERS = "members"
@@ -29,15 +29,15 @@ class UnknownDefinition:
     Only values that are the same under both definitions may be used.
     """
 
-    what: Unknown
-    place: int
+    unlogged_attribute: UnloggedColumnAttribute
+    current_column_index: int
     """The column's index in the current table definition."""
-    then: Definition
-    step: Step
+    assumed_old_definition: ColumnDefinition
+    first_altering_step: LoggedDdlStatement
     """The first DDL statement after the rows were logged that may have changed this column's stored
     values.
     """
-    refusal: str
+    refusal_message: str
 
 
 @dataclass(slots=True, kw_only=True)
@@ -45,10 +45,10 @@ class ColumnMap:
     """Maps the columns in a table's old row events to the table's current columns, after DDL has
     added, dropped or changed columns.
 
-    `then` and `places` have one item for each column in the row events.
+    `logged_definitions` and `places` have one item for each column in the row events.
     """
 
-    then: tuple[Definition, ...] = ()
+    logged_definitions: tuple[ColumnDefinition, ...] = ()
     """The definition that each column had when the rows were logged, but with the column's current
     name. Dropped columns are marked as hidden.
     """
@@ -56,11 +56,11 @@ class ColumnMap:
     """The index of each logged column in the current table, or None for a dropped or hidden
     column.
     """
-    wideners: dict[int, Callable[[str], str]] = field(default_factory=dict)
+    literal_converters: dict[int, Callable[[str], str]] = field(default_factory=dict)
     """By logged column, a function that rewrites a literal for the column's present type."""
-    added: dict[str, str] = field(default_factory=dict)
+    added_column_values: dict[str, str] = field(default_factory=dict)
     """The constant that existing rows got in each added column that is not generated."""
-    unknown: dict[str, str] = field(default_factory=dict)
+    unknown_value_reasons: dict[str, str] = field(default_factory=dict)
     """For each added column whose initial value in existing rows is unknown, the message that
     explains why.
     """

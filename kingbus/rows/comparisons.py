@@ -4,24 +4,24 @@
 1.0 in JSON as equal. It is only good for looking a row up.
 """
 
-from kingbus.rows.definitions import Definition
+from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.sessions import FLOAT_MINUS_ZERO
 
 
 class ExactColumn:
     """A visible column of a table, with the SQL that compares its values exactly."""
 
-    def __init__(self, defined: Definition) -> None:
+    def __init__(self, defined: ColumnDefinition) -> None:
         self.name = defined.name
         self.quoted = "`" + defined.name.replace("`", "``") + "`"
         self.is_generated = defined.is_generated
         self.is_nullable = defined.is_nullable
-        self.updates_itself = defined.updates_itself
+        self.updates_itself = defined.has_on_update_clause
         self.type = defined.type
         self.charset = defined.charset
         self._exact = _exact_comparison_template(defined.type)
 
-    def exact(self, expression: str) -> str:
+    def wrap_for_exact_comparison(self, expression: str) -> str:
         """Wrap an expression so that `<=>` is true only for identical stored values.
 
         The result may be a row constructor.

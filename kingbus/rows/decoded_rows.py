@@ -13,9 +13,9 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import table_id
-from kingbus.binlog.payload import PayloadReader, is_whole
+from kingbus.binlog.payload import PayloadReader, is_event_untruncated
 from kingbus.rows.json_values import decode_partial_json_update
-from kingbus.rows.layout import PARTIAL_JSON, ROW_EVENTS
+from kingbus.rows.layout import PARTIAL_JSON_OPTION_FLAG, ROW_EVENTS
 from kingbus.rows.row_values import decode_value
 from kingbus.rows.rows_events import decode_rows_event
 from kingbus.rows.table_maps import ByteReader, MappedTable, decode_table_map
@@ -65,7 +65,7 @@ class RowDecoder:
                             "of the transaction is not shown"
                         },
                     ]
-                if is_whole(event):
+                if is_event_untruncated(event):
                     shown += self._decode_uncompressed_event(memoryview(event)) or ()
                 elif has_rows:
                     shown.append(
@@ -104,7 +104,7 @@ def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChan
     shown: DecodedRowChanges = []
     left_out = 0
     # A row of defaults, in a minimal row image, has no columns and no bytes.
-    while body.left or not (has_columns or shown):
+    while body.remaining_bytes or not (has_columns or shown):
         change: dict[str, Any] = {"change": kind, "schema": table.schema, "table": table.name}
         if kind == "update":
             change["before"] = _decode_row_image(body, table, images[0])
@@ -127,9 +127,11 @@ def _decode_row_image(
     absent.
     """
     changed_in_part: list[bool] = []
-    if may_be_partial and body.packed() & PARTIAL_JSON:
-        changed_in_part = body.bits(sum(each.type == FIELD_TYPE.JSON for each in table.columns))
-    nulls = iter(body.bits(sum(present)))
+    if may_be_partial and body.read_packed_integer() & PARTIAL_JSON_OPTION_FLAG:
+        changed_in_part = body.read_bitmap(
+            sum(each.type == FIELD_TYPE.JSON for each in table.columns)
+        )
+    nulls = iter(body.read_bitmap(sum(present)))
     in_part = iter(changed_in_part)
     values: dict[str, Any] = {}
     for column, is_present in zip(table.columns, present, strict=True):
@@ -139,7 +141,7 @@ def _decode_row_image(
         if next(nulls):
             values[column.name] = None
         elif is_changes:
-            values[column.name] = decode_partial_json_update(body.take(body.number(4)))
+            values[column.name] = decode_partial_json_update(body.read_bytes(body.read_uint(4)))
         else:
             values[column.name] = decode_value(column, body)
     return values

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.mysql.versions import parse_server_version
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError
 
 QueryFunction = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
 """A function that runs an SQL statement with `%s` placeholders and their arguments on a server, and
@@ -39,26 +39,26 @@ _COLLATION_IDS_SQL: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Definition:
-    """A column's definition. `type` is a name such as `int`, and `declared` the full `int(10)
+class ColumnDefinition:
+    """A column's definition. `type` is a name such as `int`, and `declared_type` the full `int(10)
     unsigned`.
     """
 
     name: str
     type: str
-    declared: str = ""
+    declared_type: str = ""
     is_nullable: bool = True
     is_generated: bool = False
     is_hidden: bool = False
     """Whether the server keeps this column only for an index. SQL cannot name it, but row images
     may have it.
     """
-    updates_itself: bool = False
+    has_on_update_clause: bool = False
     charset: str = "binary"
     collation: str = "binary"
-    collations: frozenset[int] = frozenset()
+    charset_collation_ids: frozenset[int] = frozenset()
     """The numbers of all collations of the character set."""
-    octets: int = 0
+    max_length_bytes: int = 0
     precision: int = 0
     scale: int | None = None
     mysql_version: tuple[int, ...] = ()
@@ -70,16 +70,16 @@ class Definition:
 
     @property
     def is_unsigned(self) -> bool:
-        return "unsigned" in self.declared.rpartition(")")[2]
+        return "unsigned" in self.declared_type.rpartition(")")[2]
 
 
-def definitions(
+def fetch_column_definitions(
     ask: QueryFunction, schema: str, name: str, *, is_mariadb: bool
-) -> list[Definition]:
+) -> list[ColumnDefinition]:
     """Read a table's columns in order, with hidden columns last.
 
-    The list is empty if the table does not exist. Raises InexactError if it is not an ordinary
-    table.
+    The list is empty if the table does not exist. Raises NotReproducibleInSqlError if it is not an
+    ordinary table.
     """
 
     def rows(statement: str, *arguments: str) -> list[list[Any]]:
@@ -93,7 +93,9 @@ def definitions(
         return []
     kind, engine, version = tables[0]
     if kind != "BASE TABLE":
-        raise InexactError(f"{schema}.{name} is not an ordinary table: its type is {kind}")
+        raise NotReproducibleInSqlError(
+            f"{schema}.{name} is not an ordinary table: its type is {kind}"
+        )
     collations = rows(_COLLATION_IDS_SQL)
     found = []
     for row in rows(_COLUMN_DEFINITIONS_SQL, schema, name):
@@ -102,18 +104,20 @@ def definitions(
         words = (extra or "").upper().replace(",", " ").split()
         sample = rows("SELECT CAST(X'00' AS JSON)")[0][0] if type_ == "json" else ""
         found.append(
-            Definition(
+            ColumnDefinition(
                 name=column,
                 type=type_.lower(),
-                declared=declared,
+                declared_type=declared,
                 is_nullable=nullable == "YES",
                 is_generated=not {"VIRTUAL", "STORED", "PERSISTENT"}.isdisjoint(words),
-                updates_itself="UPDATE" in words,
+                has_on_update_clause="UPDATE" in words,
                 has_bit_literals="type16" in sample,
                 charset=charset,
                 collation=collation or "binary",
-                collations=frozenset(int(number) for number, of in collations if of == charset),
-                octets=int(octets or 0),
+                charset_collation_ids=frozenset(
+                    int(number) for number, of in collations if of == charset
+                ),
+                max_length_bytes=int(octets or 0),
                 precision=int(precision or 0),
                 scale=None if scale is None else int(scale),
                 mysql_version=() if is_mariadb else parse_server_version(version).series,
@@ -123,5 +127,5 @@ def definitions(
         hidden = rows(
             _UNIQUE_HASH_INDEXES_SQL if is_mariadb else _FUNCTIONAL_INDEXES_SQL, schema, name
         )
-        found += [Definition(name=index, type="", is_hidden=True) for (index,) in hidden]
+        found += [ColumnDefinition(name=index, type="", is_hidden=True) for (index,) in hidden]
     return found

@@ -3,9 +3,9 @@
 from kingbus.errors import KingbusError
 
 
-class InexactError(KingbusError):
+class NotReproducibleInSqlError(KingbusError):
     """A value or table that SQL cannot reproduce exactly."""
 
 
-class AlteredError(InexactError):
+class TableAlteredError(NotReproducibleInSqlError):
     """The table is not defined as it was when its rows were logged."""

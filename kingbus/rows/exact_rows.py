@@ -17,10 +17,10 @@ from kingbus.binlog.table_map import TRUNCATED_EVENT_MESSAGE
 from kingbus.rows.agreement import check_table_map_matches
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.comparisons import ExactColumn
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
 from kingbus.rows.json_literals import json_literal
-from kingbus.rows.layout import PARTIAL_JSON, column_value_size
+from kingbus.rows.layout import PARTIAL_JSON_OPTION_FLAG, column_value_size
 from kingbus.rows.literals import VALUE_BYTES_MAX, column_literal_format
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
 from kingbus.rows.sessions import NULL
@@ -36,7 +36,7 @@ _RawColumnValues = list[bytes | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rows:
+class EventRowImages:
     """The row images of one event, in order. `before` is empty for an insert, and `after` for a
     delete.
     """
@@ -67,11 +67,14 @@ class ExactTable:
     """
 
     def __init__(
-        self, table: MappedTable, defined: Sequence[Definition], mapping: ColumnMap | None = None
+        self,
+        table: MappedTable,
+        defined: Sequence[ColumnDefinition],
+        mapping: ColumnMap | None = None,
     ) -> None:
         """Set up the decoder. Without a `mapping`, the table map must match the columns `defined`.
 
-        Raises AlteredError or InexactError.
+        Raises TableAlteredError or NotReproducibleInSqlError.
         """
         if mapping is None:
             check_table_map_matches(table, defined)
@@ -91,35 +94,35 @@ class ExactTable:
         """
         self._mapping = mapping
         self._name = f"{table.schema}.{table.name}"
-        self._defined = mapping.then if mapping else defined
-        self._wideners = mapping.wideners if mapping else {}
+        self._defined = mapping.logged_definitions if mapping else defined
+        self._wideners = mapping.literal_converters if mapping else {}
         self._formats = list(map(column_literal_format, table.columns, self._defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
-    def default(self, place: int) -> str:
+    def added_column_value_sql(self, place: int) -> str:
         """Return the SQL for the value that existing rows got in an added column. Raises
-        AlteredError.
+        TableAlteredError.
         """
         assert self._mapping is not None
         name = self.columns[place].name
-        if name not in self._mapping.added:
+        if name not in self._mapping.added_column_values:
             generated = f"{self._name} was altered since: its key has the new column {name}"
-            raise AlteredError(self._mapping.unknown.get(name, generated))
-        return self._mapping.added[name]
+            raise TableAlteredError(self._mapping.unknown_value_reasons.get(name, generated))
+        return self._mapping.added_column_values[name]
 
-    def decode_all(self, events: Sequence[BytesLike]) -> list[Rows]:
+    def decode_all(self, events: Sequence[BytesLike]) -> list[EventRowImages]:
         """Decode row events without their checksums.
 
         Decoding small events together is several times faster than one by one. Raises
-        MalformedEventError or InexactError.
+        MalformedEventError or NotReproducibleInSqlError.
         """
         alike: dict[object, list[tuple[int, RowsEvent]]] = {}
-        found: dict[int, Rows] = {}
+        found: dict[int, EventRowImages] = {}
         width = len(self._formats)
         for number, event in enumerate(events):
             rows = decode_rows_event(memoryview(event), width, bytes_max=VALUE_BYTES_MAX)
             if 0 < len(rows.data) <= len(event):
-                form = rows.kind, rows.is_partial, rows.present
+                form = rows.kind, rows.is_partial, rows.present_columns_by_image
                 alike.setdefault(form, []).append((number, rows))
             else:  # An event without row data, or with compressed rows, is decoded alone.
                 found[number] = self._decode_event_rows(rows, [])
@@ -136,12 +139,12 @@ class ExactTable:
                 own = slice(first, first := bisect_right(ends, size))
                 if ends[first - 1] != size:
                     raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
-                found[number] = Rows(
+                found[number] = EventRowImages(
                     kind=rows.kind, before=whole.before[own], after=whole.after[own]
                 )
         return [found[number] for number in range(len(events))]
 
-    def _decode_event_rows(self, rows: RowsEvent, ends: list[int]) -> Rows:
+    def _decode_event_rows(self, rows: RowsEvent, ends: list[int]) -> EventRowImages:
         """Decode an event's rows, and append the end offset of each to `ends`."""
         sizes = [each[:2] for each in self._formats]
         count, sides, partial = _split_into_values(rows, sizes, len(self._json), ends)
@@ -161,7 +164,7 @@ class ExactTable:
             if at in sources:
                 images[-1][row][sources.index(at)] = literal
         has_before, has_after = rows.kind != "insert", rows.kind != "delete"
-        return Rows(
+        return EventRowImages(
             kind=rows.kind,
             before=images[0] if has_before else [],
             after=images[-1] if has_after else [],
@@ -187,25 +190,27 @@ class ExactTable:
                     raise self._make_inexact_value_error(at, lack)
                 try:
                     patched.append((row, at, json_literal(former, self._defined[at], changes)))
-                except InexactError as error:
+                except NotReproducibleInSqlError as error:
                     raise self._make_inexact_value_error(at, str(error)) from error
                 after[at][row] = None
         return patched
 
     def _format_column_literals(self, at: int, values: _RawColumnValues) -> list[str]:
         try:
-            literals = self._formats[at].write_all(values)
-        except InexactError as error:
+            literals = self._formats[at].format_literals(values)
+        except NotReproducibleInSqlError as error:
             raise self._make_inexact_value_error(at, str(error)) from error
         for column, lost, refusal in self._mapping.lost_values if self._mapping else ():
             if column == at and any(map(lost.fullmatch, literals)):
-                raise AlteredError(refusal)
+                raise TableAlteredError(refusal)
         if widen := self._wideners.get(at):
             return [each if each == NULL else widen(each) for each in literals]
         return literals
 
-    def _make_inexact_value_error(self, at: int, what: str) -> InexactError:
-        return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")
+    def _make_inexact_value_error(self, at: int, what: str) -> NotReproducibleInSqlError:
+        return NotReproducibleInSqlError(
+            f"column {self._defined[at].name} of {self._name} has {what}"
+        )
 
 
 def _split_into_values(
@@ -217,7 +222,8 @@ def _split_into_values(
     updates.
     """
     sides: list[dict[int, _RawColumnValues]] = [
-        {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
+        {at: [] for at, is_there in enumerate(present) if is_there}
+        for present in rows.present_columns_by_image
     ]
     plans = [
         (
@@ -265,7 +271,7 @@ def _read_partial_json_bitmap(data: bytes, at: int, documents: int) -> tuple[int
     offset.
     """
     options = int.from_bytes(data[at : at + 1])
-    if options & ~PARTIAL_JSON:
+    if options & ~PARTIAL_JSON_OPTION_FLAG:
         raise MalformedEventError(
             f"a row in a partial JSON update event has the unknown options {options}"
         )

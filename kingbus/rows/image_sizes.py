@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 
 _ByteArray = npt.NDArray[np.uint8]
 
@@ -28,7 +28,7 @@ class ImageSizes:
             if present[number // 8] >> number % 8 & 1
         ]
         self._null_bytes = (len(there) + 7) // 8
-        self._parts: list[tuple[list[tuple[int, Numbers]], int, int]] = []
+        self._parts: list[tuple[list[tuple[int, Int64Array]], int, int]] = []
         """A row image is split at its variable-length columns, and this list has one item for each
         part. An item holds lookup tables from the NULL bits to the size of the part's fixed-length
         columns, then the length-prefix size and the index of the variable-length column that ends
@@ -43,7 +43,7 @@ class ImageSizes:
                 fixed[number] = size
         self._parts.append((_build_size_lookup_tables(fixed), 0, 0))
 
-    def behind(self, data: _ByteArray, places: Numbers) -> Numbers:
+    def find_image_end_offsets(self, data: _ByteArray, places: Int64Array) -> Int64Array:
         """Return the end offsets of the row images that begin at the offsets `places`."""
         nulls = [data[places + at] for at in range(self._null_bytes)]
         places = places + self._null_bytes
@@ -60,7 +60,7 @@ class ImageSizes:
         return np.minimum(places, len(data))
 
 
-def _build_size_lookup_tables(fixed: dict[int, int]) -> list[tuple[int, Numbers]]:
+def _build_size_lookup_tables(fixed: dict[int, int]) -> list[tuple[int, Int64Array]]:
     """Build lookup tables for the total size of a row's fixed-length columns, given their sizes by
     column index.
 

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from pymysqlreplication.constants import FIELD_TYPE
 
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.json_values import (
-    Opaque,
-    Unsigned,
+    OpaqueJsonValue,
+    UnsignedJsonInteger,
     decode_json,
     decode_partial_json_update,
     format_opaque_json_value,
@@ -53,24 +53,26 @@ supplies.
 
 def double_literal(value: float) -> str:
     """Format a double with an exponent, so that the server does not read a decimal. Raises
-    InexactError.
+    NotReproducibleInSqlError.
     """
     if not math.isfinite(value):
-        raise InexactError(f"the non-finite number {value}, which SQL cannot write as a literal")
+        raise NotReproducibleInSqlError(
+            f"the non-finite number {value}, which SQL cannot write as a literal"
+        )
     text = repr(value)
     return text if "e" in text else text + "e0"
 
 
-def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
+def json_literal(raw: bytes, defined: ColumnDefinition, changes: bytes = b"") -> str:
     """Build the SQL for a binary JSON document, after applying any partial update. Raises
-    InexactError.
+    NotReproducibleInSqlError.
     """
     document = decode_json(raw, is_typed=True)
     for change in decode_partial_json_update(changes, is_typed=True) if changes else ():
         try:
             document = _apply_partial_json_update(document, change)
         except (LookupError, ValueError) as error:
-            raise InexactError(
+            raise NotReproducibleInSqlError(
                 f"a partial JSON update at {change['path']} that does not fit the document's "
                 "former value"
             ) from error
@@ -86,23 +88,23 @@ def _cast_from_text(value: Any) -> str:
     return f"CAST({_string_literal(_encode_json_text(value))} AS JSON)"
 
 
-def _typed_expression(value: Any, defined: Definition) -> str:
+def _typed_expression(value: Any, defined: ColumnDefinition) -> str:
     """Build an SQL expression for a JSON value, or return "" if JSON text represents it exactly."""
     match value:
         case dict() | list():
             return _object_or_array_sql(value, defined)
-        case Unsigned():
+        case UnsignedJsonInteger():
             return "" if value >= _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS UNSIGNED)"
         case int():
             return "" if value < _PARSED_AS_UNSIGNED_MIN else f"CAST({value} AS SIGNED)"
         case float():
             return "" if _is_parsed_exactly(repr(value)) else double_literal(value)
-        case Opaque():
+        case OpaqueJsonValue():
             return _opaque_value_sql(value, defined)
     return ""
 
 
-def _object_or_array_sql(value: dict[str, Any] | list[Any], defined: Definition) -> str:
+def _object_or_array_sql(value: dict[str, Any] | list[Any], defined: ColumnDefinition) -> str:
     keys = sorted(value) if isinstance(value, dict) else []
     members = [value[key] for key in keys] if isinstance(value, dict) else value
     parts = [_typed_expression(each, defined) for each in members]
@@ -115,7 +117,7 @@ def _object_or_array_sql(value: dict[str, Any] | list[Any], defined: Definition)
     return f"JSON_OBJECT({','.join(pairs)})"
 
 
-def _opaque_value_sql(value: Opaque, defined: Definition) -> str:
+def _opaque_value_sql(value: OpaqueJsonValue, defined: ColumnDefinition) -> str:
     text, binary = format_opaque_json_value(value), f"_binary X'{value.data.hex()}'"
     if value.type == FIELD_TYPE.VARCHAR:
         return binary
@@ -138,7 +140,7 @@ def _opaque_value_sql(value: Opaque, defined: Definition) -> str:
             f"(SELECT CAST(v AS JSON) FROM JSON_TABLE(JSON_ARRAY({given}), '$[0]'"  # noqa: S608
             f" COLUMNS (v {declared} PATH '$' ERROR ON ERROR)) AS j)"
         )
-    raise InexactError(
+    raise NotReproducibleInSqlError(
         f"JSON with a value that this server's SQL cannot write with its exact type: {text[:40]}"
     )
 

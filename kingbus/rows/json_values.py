@@ -30,11 +30,11 @@ _JSON_LITERALS_BY_CODE: Final = {0: None, 1: True, 2: False}
 _PARTIAL_UPDATE_OPERATIONS: Final = {0: "replace", 1: "insert", 2: "remove"}
 
 
-class Unsigned(int):
+class UnsignedJsonInteger(int):
     """An integer that the document marks as unsigned."""
 
 
-class Opaque(NamedTuple):
+class OpaqueJsonValue(NamedTuple):
     """A value in a binary JSON document whose MySQL type has no JSON equivalent, such as a DECIMAL
     or a DATE.
     """
@@ -46,7 +46,7 @@ class Opaque(NamedTuple):
 def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
     """Decode a binary JSON document. Raises MalformedEventError.
 
-    With `is_typed`, values may be `Unsigned` or `Opaque`.
+    With `is_typed`, values may be `UnsignedJsonInteger` or `OpaqueJsonValue`.
     """
     if not data:
         return None  # An UPDATE IGNORE may leave an empty value, which stands for JSON null.
@@ -64,14 +64,16 @@ def decode_partial_json_update(data: bytes, *, is_typed: bool = False) -> list[d
     """
     changes = []
     parts = ByteReader(memoryview(data))
-    while parts.left:
-        operation = parts.number(1)
+    while parts.remaining_bytes:
+        operation = parts.read_uint(1)
         change: dict[str, Any] = {
             "op": _PARTIAL_UPDATE_OPERATIONS.get(operation, str(operation)),
-            "path": parts.take(parts.packed()).decode(errors="replace"),
+            "path": parts.read_bytes(parts.read_packed_integer()).decode(errors="replace"),
         }
         if change["op"] != "remove":
-            change["value"] = decode_json(parts.take(parts.packed()), is_typed=is_typed)
+            change["value"] = decode_json(
+                parts.read_bytes(parts.read_packed_integer()), is_typed=is_typed
+            )
         changes.append(change)
     return changes
 
@@ -86,13 +88,13 @@ def _decode_json_value(type_: int, data: memoryview, depth: int, *, is_typed: bo
     if type_ in _INTEGER_SIZES_AND_SIGNS:
         size, is_signed = _INTEGER_SIZES_AND_SIGNS[type_]
         number = int.from_bytes(data[:size], "little", signed=is_signed)
-        return Unsigned(number) if is_typed and not is_signed else number
+        return UnsignedJsonInteger(number) if is_typed and not is_signed else number
     if type_ == _DOUBLE:
         return struct.unpack_from("<d", data)[0]
     if type_ == _STRING:
         return str(_length_prefixed_bytes(data), "utf-8")
     if type_ == _OPAQUE:
-        opaque = Opaque(data[0], bytes(_length_prefixed_bytes(data[1:])))
+        opaque = OpaqueJsonValue(data[0], bytes(_length_prefixed_bytes(data[1:])))
         text = format_opaque_json_value(opaque)
         is_number = opaque.type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
         return opaque if is_typed else float(text) if is_number else text
@@ -142,7 +144,7 @@ def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_type
     return dict(zip(keys, values, strict=True)) if is_object else values
 
 
-def format_opaque_json_value(value: Opaque) -> str:
+def format_opaque_json_value(value: OpaqueJsonValue) -> str:
     """Format an opaque JSON value as a server prints it."""
     type_, data = value
     match type_:

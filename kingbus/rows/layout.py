@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, BytesLike
-from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET, TRUNCATED_EVENT_MESSAGE, packed
+from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET, TRUNCATED_EVENT_MESSAGE, read_lenenc_int
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 ROW_EVENTS: Final[dict[int, str]] = {
@@ -28,10 +28,12 @@ ROW_EVENTS: Final[dict[int, str]] = {
     EventType.DELETE_ROWS_COMPRESSED: DELETE,
 }
 """The kind of change (insert, update or delete) that each type of binlog row event makes."""
-COMPRESSED: Final = range(EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1)
+COMPRESSED_ROW_EVENT_TYPES: Final = range(
+    EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1
+)
 """The types of MariaDB's compressed row events, which it writes with `log_bin_compress`."""
 PARTIAL_UPDATE_EVENT_TYPE: Final = int(EventType.PARTIAL_UPDATE_ROWS)
-PARTIAL_JSON: Final = 1
+PARTIAL_JSON_OPTION_FLAG: Final = 1
 """The option flag of a partial update that announces a bitmap of the JSON columns."""
 _V1_ROW_EVENT_TYPES: Final = frozenset(
     {EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1}
@@ -79,7 +81,7 @@ def parse_row_event_header(event: BytesLike) -> tuple[int, range]:
         if extra < 2:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         at += extra
-    width, at = packed(event, at)
+    width, at = read_lenenc_int(event, at)
     if not width:
         raise MalformedEventError("a row event declares that its table has no columns")
     size = (width + 7) // 8

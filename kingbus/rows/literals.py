@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from pymysqlreplication.constants import FIELD_TYPE
 
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.json_literals import double_literal, json_literal
 from kingbus.rows.layout import column_value_size
 from kingbus.rows.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_MARK, NULL
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column
-from kingbus.rows.time_literals import TIME_TYPES, Write, make_time_formatter
+from kingbus.rows.time_literals import TIME_TYPES, SqlLiteralFormatter, make_time_formatter
 from kingbus.rows.times import decimal_layout
 
 VALUE_BYTES_MAX: Final = 1 << 30
@@ -45,41 +45,48 @@ _int_from_bytes: Final = int.from_bytes
 _ZLIB_COMPRESSION_METHOD: Final = 8
 
 
-class Format(NamedTuple):
+class ColumnLiteralFormat(NamedTuple):
     """How to read and format a column's values.
 
-    A value either has `size` bytes, or follows a length of `prefix` bytes. `write` turns it into a
-    literal.
+    A value either has `size` bytes, or follows a length of `length_prefix_bytes` bytes.
+    `format_literal` turns it into a literal.
     """
 
     size: int
-    prefix: int
-    write: Write
-    code: str = ""
+    length_prefix_bytes: int
+    format_literal: SqlLiteralFormatter
+    struct_format_code: str = ""
     """The `struct` format character, for the integer types that `struct` can read."""
 
-    def write_all(self, values: list[Any]) -> list[str]:
+    def format_literals(self, values: list[Any]) -> list[str]:
         """Format raw values as SQL literals. None becomes NULL."""
-        if self.code and all(values):
-            return list(map(repr, struct.unpack(f"<{len(values)}{self.code}", b"".join(values))))
-        write = self.write
+        if self.struct_format_code and all(values):
+            return list(
+                map(
+                    repr,
+                    struct.unpack(f"<{len(values)}{self.struct_format_code}", b"".join(values)),
+                )
+            )
+        write = self.format_literal
         return [NULL if raw is None else write(raw) for raw in values]
 
 
-def column_literal_format(column: Column, defined: Definition) -> Format:
+def column_literal_format(column: Column, defined: ColumnDefinition) -> ColumnLiteralFormat:
     """Return the size of a column's values in a row event, with a function that formats them as SQL
     literals.
 
-    Both this function and the returned function may raise InexactError.
+    Both this function and the returned function may raise NotReproducibleInSqlError.
     """
     digits = (column.metadata or defined.precision) if column.type in TIME_TYPES else 0
     write = _make_literal_formatter(column, defined, digits)
     code = _STRUCT_CODES_BY_TYPE.get(column.type, "")
     size, prefix = column_value_size(column.type, column.metadata, digits)
-    return Format(size, prefix, write, code.upper() if defined.is_unsigned else code)
+    return ColumnLiteralFormat(size, prefix, write, code.upper() if defined.is_unsigned else code)
 
 
-def _make_literal_formatter(column: Column, defined: Definition, digits: int) -> Write:
+def _make_literal_formatter(
+    column: Column, defined: ColumnDefinition, digits: int
+) -> SqlLiteralFormatter:
     if column.type in _STRUCT_CODES_BY_TYPE:
         return _format_unsigned_integer if defined.is_unsigned else _format_signed_integer
     if column.type in TIME_TYPES:
@@ -102,7 +109,7 @@ def _make_literal_formatter(column: Column, defined: Definition, digits: int) ->
     return _make_string_formatter(column, defined)
 
 
-def _make_string_formatter(column: Column, defined: Definition) -> Write:
+def _make_string_formatter(column: Column, defined: ColumnDefinition) -> SqlLiteralFormatter:
     write = _format_hex_literal if defined.charset in _HEX_ONLY_CHARSETS else _format_text_literal
     if column.type == FIELD_TYPE.JSON:
         return lambda raw: json_literal(raw, defined)
@@ -113,7 +120,9 @@ def _make_string_formatter(column: Column, defined: Definition) -> Write:
     if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
         return lambda raw: write(_decompress_column_value(raw))
     if column.type not in _UNCOMPRESSED_STRING_TYPES:
-        raise InexactError(f"column {defined.name} is of the unknown type {column.type}")
+        raise NotReproducibleInSqlError(
+            f"column {defined.name} is of the unknown type {column.type}"
+        )
     return write
 
 
@@ -137,7 +146,7 @@ def _format_text_literal(raw: bytes) -> str:
     return f"'{raw.decode()}'" if _needs_no_escaping(raw) else f"X'{raw.hex()}'"
 
 
-def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
+def _make_float_formatter(layout: struct.Struct, defined: ColumnDefinition) -> SqlLiteralFormatter:
     """Return a function that formats FLOAT or DOUBLE values.
 
     A FLOAT is written as the double that it equals, so that nothing is rounded twice.
@@ -149,7 +158,9 @@ def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
             return double_literal(layout.unpack(raw)[0])
         if defined.type == "float":
             return FLOAT_MINUS_ZERO
-        raise InexactError("the number -0, which MariaDB would store as 0 if it were written back")
+        raise NotReproducibleInSqlError(
+            "the number -0, which MariaDB would store as 0 if it were written back"
+        )
 
     if defined.scale is None:
         return unrounded
@@ -163,7 +174,7 @@ def _make_float_formatter(layout: struct.Struct, defined: Definition) -> Write:
         literal, whole = double_literal(value), math.floor(value)
         rounded = whole + round((value - whole) * unit) / unit
         if layout.pack(max(-largest, min(rounded, largest))) != raw:
-            raise InexactError(
+            raise NotReproducibleInSqlError(
                 f"the number {value!r}, which the server would round if it were written back"
             )
         return literal + NON_STRICT_VALUE_MARK if abs(rounded) > largest else literal
@@ -182,14 +193,18 @@ def _decompress_column_value(raw: bytes) -> bytes:
     begin = 1 + (raw[0] & 7)
     size = _int_from_bytes(raw[1:begin])
     if raw[0] >> 4 != _ZLIB_COMPRESSION_METHOD or size > VALUE_BYTES_MAX:
-        raise InexactError("a compressed value that is too large or was not compressed with zlib")
+        raise NotReproducibleInSqlError(
+            "a compressed value that is too large or was not compressed with zlib"
+        )
     try:
         window = -zlib.MAX_WBITS if raw[0] & 8 else zlib.MAX_WBITS
         plain = zlib.decompressobj(window).decompress(raw[begin:], size + 1)
     except zlib.error as error:
-        raise InexactError(f"a compressed value that cannot be decompressed ({error})") from error
+        raise NotReproducibleInSqlError(
+            f"a compressed value that cannot be decompressed ({error})"
+        ) from error
     if len(plain) != size:
-        raise InexactError(
+        raise NotReproducibleInSqlError(
             f"a compressed value that does not decompress to the {size} bytes that its header "
             "states"
         )

@@ -10,11 +10,16 @@ from typing import Final, TypeAlias
 import numpy as np
 
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, TableMap, decompress_mariadb_data, packed
+from kingbus.binlog.table_map import (
+    DECOMPRESSED_BYTES_MAX,
+    TableMap,
+    decompress_mariadb_data,
+    read_lenenc_int,
+)
 from kingbus.rows.image_sizes import ImageSizes
 from kingbus.rows.layout import (
-    COMPRESSED,
-    PARTIAL_JSON,
+    COMPRESSED_ROW_EVENT_TYPES,
+    PARTIAL_JSON_OPTION_FLAG,
     PARTIAL_UPDATE_EVENT_TYPE,
     column_value_size,
     parse_row_event_header,
@@ -22,7 +27,7 @@ from kingbus.rows.layout import (
 
 _JSON_TYPE_CODE: Final = 245
 
-MANY: Final = 8
+NUMPY_COUNT_EVENTS_MIN: Final = 8
 """The minimum number of row events for which counting their rows together with numpy is faster than
 counting each event in Python.
 """
@@ -35,10 +40,12 @@ the length prefix that follows them, or 0 if none follows.
 
 @dataclass(slots=True, kw_only=True)
 class _RowEventBody:
-    """An event whose rows begin at the offset `at`, with the column bitmap of each row image."""
+    """An event whose rows begin at the offset `rows_offset`, with the column bitmap of each row
+    image.
+    """
 
     event: bytes
-    at: int
+    rows_offset: int
     images: list[bytes]
     is_partial: bool
 
@@ -52,21 +59,21 @@ RawValuesByColumn: TypeAlias = dict[int, bytes | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Images:
+class RowImageHashes:
     """Hashes of the rows in one row event, used to tell whether a later event changes the same
     rows. The hashes are comparable only within one process.
 
-    `found_by` has the hashes of the before images (for an insert, of the new rows). `afterwards`
-    has the hashes of the before images that a later event would have for these rows, or is None if
-    those are unknown.
+    `first_image_hashes` has the hashes of the before images (for an insert, of the new rows).
+    `hashes_after_change` has the hashes of the before images that a later event would have for
+    these rows, or is None if those are unknown.
     """
 
-    form: RowImageLayout
-    found_by: list[int]
-    afterwards: list[int] | None
+    image_layout: RowImageLayout
+    first_image_hashes: list[int]
+    hashes_after_change: list[int] | None
 
 
-class TableRows:
+class TableRowCounter:
     """Counts the rows of one table, as its TABLE_MAP event describes it."""
 
     def __init__(self, table_map: bytes) -> None:
@@ -87,19 +94,19 @@ class TableRows:
             bodies = [self._parse_row_event_body(event) for event in events]
             first = bodies[0]
             if (
-                len(bodies) >= MANY
+                len(bodies) >= NUMPY_COUNT_EVENTS_MIN
                 and not first.is_partial
                 and any(map(any, first.images))
                 and all(body.images == first.images for body in bodies)
             ):
                 return self._count_rows_with_numpy(bodies)
-            return sum(map(self._count, bodies))
+            return sum(map(self._count_event_rows, bodies))
         except IndexError:
             raise MalformedEventError(
                 "a row event does not fit the columns in its table's TABLE_MAP event"
             ) from None
 
-    def images(self, event: bytes) -> Images:
+    def hash_event_rows(self, event: bytes) -> RowImageHashes:
         """Hash the rows of an event without its checksum. Raises MalformedEventError."""
         try:
             body = self._parse_row_event_body(event)
@@ -118,15 +125,19 @@ class TableRows:
         elif found_by == written and not body.is_partial:
             afterwards = second[0]
         form = tuple(self._columns), body.images[0]
-        return Images(form=form, found_by=first, afterwards=afterwards)
+        return RowImageHashes(
+            image_layout=form, first_image_hashes=first, hashes_after_change=afterwards
+        )
 
-    def values(self, event: bytes, *, afterwards: bool = False) -> list[RawValuesByColumn]:
+    def read_raw_row_values(
+        self, event: bytes, *, afterwards: bool = False
+    ) -> list[RawValuesByColumn]:
         """Return the raw column values of each row in an event. By default they come from the first
         row image. With `afterwards`, they come from the image by which a later event would identify
         the row.
         """
         body = self._parse_row_event_body(event)
-        data, at, found = body.event, body.at, list[RawValuesByColumn]()
+        data, at, found = body.event, body.rows_offset, list[RawValuesByColumn]()
         wanted = int(afterwards and body.images[:1] == body.images[1:])
         bits = int.from_bytes(body.images[0], "little")
         columns = [each for each in enumerate(self._columns) if bits >> each[0] & 1]
@@ -141,7 +152,7 @@ class TableRows:
 
     def _hash_row_images(self, body: "_RowEventBody") -> list[list[int]]:
         """Hash the rows, in one list per image. Unused NULL bits are ignored, as servers differ."""
-        event, at = body.event, body.at
+        event, at = body.event, body.rows_offset
         found: list[list[int]] = [[] for _ in body.images]
         widths = [int.from_bytes(image, "little").bit_count() for image in body.images]
         while at < len(event) and any(widths):
@@ -167,14 +178,17 @@ class TableRows:
             image = bytearray(event[start : start + bitmaps.step])
             image[-1] &= self._last_columns
             images.append(bytes(image))
-        if type_ in COMPRESSED:
-            event, at = decompress_mariadb_data(event, at, bytes_max=UNPACKED_BYTES_MAX), 0
+        if type_ in COMPRESSED_ROW_EVENT_TYPES:
+            event, at = decompress_mariadb_data(event, at, bytes_max=DECOMPRESSED_BYTES_MAX), 0
         return _RowEventBody(
-            event=event, at=at, images=images, is_partial=type_ == PARTIAL_UPDATE_EVENT_TYPE
+            event=event,
+            rows_offset=at,
+            images=images,
+            is_partial=type_ == PARTIAL_UPDATE_EVENT_TYPE,
         )
 
-    def _count(self, body: "_RowEventBody") -> int:
-        event, at, end, rows = body.event, body.at, len(body.event), 0
+    def _count_event_rows(self, body: "_RowEventBody") -> int:
+        event, at, end, rows = body.event, body.rows_offset, len(body.event), 0
         if not any(map(any, body.images)):
             # In a minimal row image, a row of defaults has no bytes, so only one row is certain.
             if at < end:
@@ -196,7 +210,7 @@ class TableRows:
         time, one row of each per step.
         """
         ends = np.cumsum([len(body.event) for body in bodies])
-        places = ends - [len(body.event) - body.at for body in bodies]
+        places = ends - [len(body.event) - body.rows_offset for body in bodies]
         data = np.frombuffer(b"".join([*(body.event for body in bodies), bytes(8)]), np.uint8)
         images = [ImageSizes(self._columns, present) for present in bodies[0].images]
         rows = 0
@@ -210,7 +224,7 @@ class TableRows:
                 return rows
             rows += len(places)
             for image in images:
-                places = image.behind(data, places)
+                places = image.find_image_end_offsets(data, places)
 
     def _find_row_image_end(self, event: bytes, at: int, present: bytes) -> int:
         """Return the offset just past the row image that begins at `at`."""
@@ -228,8 +242,8 @@ class TableRows:
 
     def _skip_partial_update_options(self, event: bytes, at: int) -> int:
         """Return the offset just past a partial update's options and its bitmap of JSON columns."""
-        options, at = packed(event, at)
-        return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON else at
+        options, at = read_lenenc_int(event, at)
+        return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON_OPTION_FLAG else at
 
     def _compute_skip_steps(self, present: bytes, nulls: bytes) -> list[_SkipAndPrefixSizes]:
         steps: list[_SkipAndPrefixSizes] = []

@@ -35,7 +35,7 @@ def decode_value(column: Column, data: ByteReader) -> Any:
     if decode is None:
         raise MalformedEventError(f"column {column.name} is of the unknown type {column.type}")
     size, prefix = column_value_size(column.type, column.metadata)
-    return decode(column, data.take(data.number(prefix) if prefix else size))
+    return decode(column, data.read_bytes(data.read_uint(prefix) if prefix else size))
 
 
 def decode_text_or_hex(data: bytes, collation: int | None) -> str:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.table_map import decompress_mariadb_data
 from kingbus.rows.layout import (
-    COMPRESSED,
+    COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_UPDATE_EVENT_TYPE,
     ROW_EVENTS,
     parse_row_event_header,
@@ -15,20 +15,20 @@ from kingbus.rows.table_maps import ByteReader
 
 
 class RowsEvent(NamedTuple):
-    """The parts of a binlog row event for an insert, update or delete. `present` says for each row
-    image which columns it contains.
+    """The parts of a binlog row event for an insert, update or delete. `present_columns_by_image`
+    says for each row image which columns it contains.
     """
 
     kind: str
     is_partial: bool
-    present: tuple[tuple[bool, ...], ...]
+    present_columns_by_image: tuple[tuple[bool, ...], ...]
     data: bytes
 
 
 @lru_cache(maxsize=256)
 def _parse_column_bitmaps(bitmaps: bytes, width: int, count: int) -> tuple[tuple[bool, ...], ...]:
     body = ByteReader(memoryview(bitmaps))
-    return tuple(tuple(body.bits(width)) for _ in range(count))
+    return tuple(tuple(body.read_bitmap(width)) for _ in range(count))
 
 
 def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> RowsEvent:
@@ -41,7 +41,7 @@ def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> Row
         raise MalformedEventError(f"a row event has {width} columns, but its table has {columns}")
     present = _parse_column_bitmaps(bytes(event[bitmaps.start : bitmaps.stop]), width, len(bitmaps))
     data = bytes(event[bitmaps.stop :])
-    if type_ in COMPRESSED:
+    if type_ in COMPRESSED_ROW_EVENT_TYPES:
         data = decompress_mariadb_data(data, 0, bytes_max=bytes_max, strict=True)
     if data and not any(map(any, present)):
         raise MalformedEventError("a row event is malformed: its rows have bytes and no columns")

@@ -16,7 +16,7 @@ from kingbus.binlog.table_map import (
     COLUMN_METADATA_BYTES,
     TRUNCATED_EVENT_MESSAGE,
     TableMap,
-    packed,
+    read_lenenc_int,
 )
 from kingbus.rows.layout import char_bytes
 
@@ -76,7 +76,7 @@ class Column:
     type: int
     metadata: int
     name: str
-    is_named: bool = False
+    has_logged_name: bool = False
     is_nullable: bool = True
     is_unsigned: bool | None = None
     collation: int | None = None
@@ -109,46 +109,46 @@ class ByteReader:
         self._at = 0
 
     @property
-    def left(self) -> int:
+    def remaining_bytes(self) -> int:
         return len(self._data) - self._at
 
-    def take(self, size: int) -> bytes:
+    def read_bytes(self, size: int) -> bytes:
         """Read the next `size` bytes."""
-        if not 0 <= size <= self.left:
+        if not 0 <= size <= self.remaining_bytes:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         self._at += size
         return bytes(self._data[self._at - size : self._at])
 
-    def part(self, size: int) -> "ByteReader":
+    def read_subreader(self, size: int) -> "ByteReader":
         """Consume the next `size` bytes, and return a separate reader for them."""
-        return ByteReader(memoryview(self.take(size)))
+        return ByteReader(memoryview(self.read_bytes(size)))
 
-    def number(self, size: int) -> int:
+    def read_uint(self, size: int) -> int:
         """Read an unsigned little-endian integer of `size` bytes."""
-        return int.from_bytes(self.take(size), "little")
+        return int.from_bytes(self.read_bytes(size), "little")
 
-    def bits(self, count: int) -> list[bool]:
+    def read_bitmap(self, count: int) -> list[bool]:
         """Read a bitmap of `count` bits, lowest bit first."""
-        bits = self.take((count + 7) // 8)
+        bits = self.read_bytes((count + 7) // 8)
         return [bool(bits[number // 8] & 1 << number % 8) for number in range(count)]
 
-    def packed(self) -> int:
+    def read_packed_integer(self) -> int:
         """Read a length-encoded integer, as in MySQL's protocol."""
-        number, end = packed(self._data, self._at)
-        self.take(end - self._at)
+        number, end = read_lenenc_int(self._data, self._at)
+        self.read_bytes(end - self._at)
         return number
 
     def read_all_packed_integers(self) -> Iterator[int]:
         """Yield length-encoded integers up to the end of the data."""
-        while self.left:
-            yield self.packed()
+        while self.remaining_bytes:
+            yield self.read_packed_integer()
 
 
 def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
     """Decode a TABLE_MAP event without its checksum. Raises MalformedEventError."""
     table = TableMap.decode(bytes(event))
     metadata_bytes = sum(COLUMN_METADATA_BYTES.get(type_, 0) for type_ in table.types)
-    if table.metadata_at + metadata_bytes > table.metadata_end:
+    if table.column_metadata_offset + metadata_bytes > table.metadata_end:
         raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
     columns = []
     for number, (type_, metadata) in enumerate(table.columns()):
@@ -156,12 +156,14 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
             type_ = metadata & 0xFF  # noqa: PLW2901 - such columns hide behind strings
         columns.append(Column(type=type_, metadata=metadata, name=f"UNKNOWN_COL{number}"))
     body = ByteReader(event)
-    body.take(table.metadata_end)
-    for column, is_nullable in zip(columns, body.bits(len(columns)), strict=True):
+    body.read_bytes(table.metadata_end)
+    for column, is_nullable in zip(columns, body.read_bitmap(len(columns)), strict=True):
         column.is_nullable = is_nullable
-    while body.left:
-        kind = body.number(1)
-        _apply_optional_metadata(columns, kind, body.part(body.packed()), is_mariadb=is_mariadb)
+    while body.remaining_bytes:
+        kind = body.read_uint(1)
+        _apply_optional_metadata(
+            columns, kind, body.read_subreader(body.read_packed_integer()), is_mariadb=is_mariadb
+        )
     schema, name = table.schema.decode(errors="replace"), table.name.decode(errors="replace")
     return MappedTable(schema=schema, name=name, columns=columns)
 
@@ -177,7 +179,7 @@ def _apply_optional_metadata(
     match kind:
         case _OptionalMetadataType.SIGNEDNESS:
             numeric = _columns_of_types(columns, _NUMERIC_COLUMN_TYPES)
-            bits = values.take((len(numeric) + 7) // 8)
+            bits = values.read_bytes((len(numeric) + 7) // 8)
             for number, column in enumerate(numeric):
                 column.is_unsigned = bool(bits[number // 8] & 0x80 >> number % 8)
         case _OptionalMetadataType.DEFAULT_CHARSET | _OptionalMetadataType.COLUMN_CHARSET:
@@ -197,12 +199,17 @@ def _apply_optional_metadata(
             )
         case _OptionalMetadataType.COLUMN_NAME:
             for column in columns:
-                column.is_named = True
-                column.name = values.take(values.packed()).decode(errors="replace")
+                column.has_logged_name = True
+                column.name = values.read_bytes(values.read_packed_integer()).decode(
+                    errors="replace"
+                )
         case _OptionalMetadataType.SET_MEMBERS | _OptionalMetadataType.ENUM_MEMBERS:
             type_ = FIELD_TYPE.SET if kind == _OptionalMetadataType.SET_MEMBERS else FIELD_TYPE.ENUM
             for column in _columns_of_types(columns, {type_}):
-                column.members = [values.take(values.packed()) for _ in range(values.packed())]
+                column.members = [
+                    values.read_bytes(values.read_packed_integer())
+                    for _ in range(values.read_packed_integer())
+                ]
 
 
 def _columns_of_types(columns: list[Column], types: Collection[int]) -> list[Column]:
@@ -216,13 +223,13 @@ def _set_collations(columns: list[Column], values: ByteReader, *, by_default: bo
     pairs of a column's index and its collation.
     """
     if by_default:
-        default = values.packed()
+        default = values.read_packed_integer()
         others = dict(_group_into_pairs(values.read_all_packed_integers()))
         for number, column in enumerate(columns):
             column.collation = others.get(number, default)
     else:
         for column in columns:
-            column.collation = values.packed()
+            column.collation = values.read_packed_integer()
 
 
 def _group_into_pairs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:

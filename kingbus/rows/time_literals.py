@@ -10,7 +10,7 @@ from kingbus.rows.row_values import decode_value, format_utc_timestamp
 from kingbus.rows.table_maps import ByteReader, Column
 from kingbus.rows.times import format_packed_datetime, format_packed_time
 
-Write = Callable[[bytes], str]
+SqlLiteralFormatter = Callable[[bytes], str]
 
 TIME_TYPES: Final = frozenset(
     {FIELD_TYPE.DATE, FIELD_TYPE.NEWDATE, FIELD_TYPE.TIME, FIELD_TYPE.TIME2}
@@ -27,7 +27,7 @@ _HOUR_MINUTE_TEXTS: Final = [format_packed_time(packed << 6)[:-2] for packed in 
 _TWO_DIGIT_SECOND_TEXTS: Final = [f"{seconds:02d}" for seconds in range(64)]
 
 
-def make_time_formatter(column: Column, digits: int) -> Write:
+def make_time_formatter(column: Column, digits: int) -> SqlLiteralFormatter:
     """Return a function that turns the column's bytes into a literal. Timestamps are written in
     UTC.
     """
@@ -73,7 +73,7 @@ def _format_second_fraction(raw: bytes, digits: int, stored: int) -> str:
     return "." + str(_int_from_bytes(raw)).zfill(stored)[:digits]
 
 
-def _make_datetime_formatter(digits: int) -> Write:
+def _make_datetime_formatter(digits: int) -> SqlLiteralFormatter:
     def write(raw: bytes) -> str:
         packed = _int_from_bytes(raw[:5])
         rest = _format_second_fraction(raw[5:], digits, digits + digits % 2) if digits else ""
@@ -83,7 +83,7 @@ def _make_datetime_formatter(digits: int) -> Write:
     return write
 
 
-def _make_timestamp_formatter(digits: int, stored: int) -> Write:
+def _make_timestamp_formatter(digits: int, stored: int) -> SqlLiteralFormatter:
     def write(raw: bytes) -> str:
         days, seconds = divmod(_int_from_bytes(raw[:4]), _SECONDS_PER_DAY)
         day = _format_unix_day(days) if any(raw) else "0000-00-00"

@@ -11,7 +11,7 @@ from kingbus.rows.table_maps import ByteReader
 def decode_decimal(precision: int, scale: int, data: ByteReader) -> str:
     """Read the next packed decimal, and return it as text. Raises MalformedEventError."""
     size, text = decimal_layout(precision, scale)
-    return text(data.take(size))
+    return text(data.read_bytes(size))
 
 
 @functools.lru_cache(256)

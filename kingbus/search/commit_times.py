@@ -15,7 +15,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
 from kingbus.binlog.events import GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_OFFSET, Gtid
@@ -50,36 +50,36 @@ class TransactionTimes:
     transaction.
     """
 
-    time: Numbers
-    latest: Numbers
-    """The latest time at which each transaction can have been committed. It equals `time` if the
-    source logged microseconds. If the source logged only the second, it is the time at which the
-    relay received the transaction, or else the end of that second.
+    commit_time: Int64Array
+    latest_commit_time: Int64Array
+    """The latest time at which each transaction can have been committed. It equals `commit_time` if
+    the source logged microseconds. If the source logged only the second, it is the time at which
+    the relay received the transaction, or else the end of that second.
     """
-    logged: Numbers
+    logged_commit_time: Int64Array
     """The commit time according to the source's log alone, not corrected by the time of receipt."""
-    first: Numbers
+    first: Int64Array
     """The commit time on the original server, or when the committing statement began there."""
     is_replicated: BoolArray
     """Whether the transaction is known to have been committed on another server first."""
-    may_be_later: BoolArray
+    may_have_committed_later: BoolArray
     """Whether only the start of the committing statement is known, so that the commit may be as
-    late as `received`.
+    late as `received_time`.
     """
-    received: Numbers
+    received_time: Int64Array
     """The time by which the relay had received the transaction; 0 if unknown."""
 
 
 def commit_times(
     batch: ServedBatch, packets: int, *, first: int = 0, file: FileRow | None = None
-) -> Numbers:
+) -> Int64Array:
     """Return the commit time, in microseconds, of each transaction that starts in the batch's
     packets `first` to `packets` - 1.
 
     Logged times are corrected by when the relay received the batch. The archive does not keep that
     time for each batch, so the time at which the binlog `file` was last received is used instead.
     """
-    return read_transaction_times(batch, packets, first=first, file=file).time
+    return read_transaction_times(batch, packets, first=first, file=file).commit_time
 
 
 def read_transaction_times(
@@ -100,7 +100,7 @@ def read_transaction_times(
         logged = np.where(is_exact, logged, ended * MICROSECONDS_PER_SECOND)
         original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS_PER_SECOND)
         is_timed = is_exact | has_end
-    seconds = batch.receipts.received[chosen]
+    seconds = batch.transaction_receive_times.received[chosen]
     seconds = np.where(seconds > 0, seconds, file.last_received if file is not None else 0)
     received = np.where(seconds > 0, (seconds + 1) * MICROSECONDS_PER_SECOND, 0)
     time = np.where(
@@ -109,7 +109,7 @@ def read_transaction_times(
         logged,
     )
     latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS_PER_SECOND - 1)
-    arrived = batch.receipts.caught_up[chosen] * 1000
+    arrived = batch.transaction_receive_times.caught_up[chosen] * 1000
     if (is_fresh := arrived > 0).any():
         # If the commit time in the binlog is close to the time at which the relay received the
         # transaction, prefer the binlog's time. The archive lacks exact arrival times, and should
@@ -122,13 +122,13 @@ def read_transaction_times(
         latest = np.where(is_fresh, np.where(is_exact, time, np.maximum(time, arrived)), latest)
         is_timed = is_timed | is_fresh
     return TransactionTimes(
-        time=time,
-        latest=latest,
-        logged=logged,
+        commit_time=time,
+        latest_commit_time=latest,
+        logged_commit_time=logged,
         first=original,
         is_replicated=is_replicated,
-        may_be_later=~is_timed,
-        received=received,
+        may_have_committed_later=~is_timed,
+        received_time=received,
     )
 
 
@@ -159,7 +159,7 @@ def file_started_after(file: FileRow, limit: int) -> bool:
     return min(known, default=0) * MICROSECONDS_PER_SECOND > limit + CLOCK_TOLERANCE_MICROSECONDS
 
 
-def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
+def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Array, Int64Array]:
     """Return the immediate and the original commit times in GTID events, or 0 where there is
     none.
     """
@@ -179,14 +179,14 @@ def _exact_commit_times(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, N
             gtid = Gtid.decode(batch.event(int(starts[number])), crc_bytes=0)
         except MalformedEventError:
             continue
-        immediate[number] = gtid.committed_here
-        original[number] = gtid.committed or gtid.committed_here
+        immediate[number] = gtid.immediate_commit_microseconds
+        original[number] = gtid.original_commit_microseconds or gtid.immediate_commit_microseconds
     return immediate, original
 
 
 def _times_from_headers(
-    batch: ServedBatch, starts: Numbers, packets: int
-) -> tuple[Numbers, Numbers, BoolArray]:
+    batch: ServedBatch, starts: Int64Array, packets: int
+) -> tuple[Int64Array, Int64Array, BoolArray]:
     """Estimate the times of transactions from event headers, in whole seconds.
 
     The results are when each committing statement began, the last second in which the transaction
@@ -218,7 +218,7 @@ def _times_from_headers(
     # change, because that shows a separate COMMIT statement instead of a possibly long autocommit
     # statement.
     has_end |= (rows >= firsts) & (begun > batch.read_integers_at(places[rows], 4))
-    is_open = batch.meta.visible_transactions < len(batch.transaction_packets)
+    is_open = batch.batch_metadata.visible_transactions < len(batch.transaction_packets)
     if is_open and packets == batch.count:
         has_end[-1] = False
     return begun, np.where(has_query & (took != 0), ended, begun), has_end

@@ -11,7 +11,7 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.header import HEADER_BYTES
@@ -20,7 +20,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import build_event_type_mask, get_packet_event_types
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.statements.statement import QUERIES
+from kingbus.statements.statement import QUERY_EVENT_TYPES
 
 CONNECTION_ID_NOT_LOGGED: Final = 0
 """The connection id for a transaction whose events name no connection. No real connection has this
@@ -31,7 +31,7 @@ CONNECTION_ID_NOT_READ: Final = -1
 or in the next batch.
 """
 
-_IS_QUERY_EVENT: Final = build_event_type_mask(*QUERIES)
+_IS_QUERY_EVENT: Final = build_event_type_mask(*QUERY_EVENT_TYPES)
 _CONNECTION_ID_BYTES: Final = 4
 # A MariaDB GTID event begins with the sequence number (u64), the domain (u32) and flags (u8). Each
 # later field is present only if its flag is set: the commit id (u64), the XID (format u32, two
@@ -69,8 +69,8 @@ def read_connection_id(event: bytes) -> int:
 
 
 def read_connection_ids(
-    batch: ServedBatch, starts: Numbers, count: int, *, crc_bytes: int
-) -> Numbers:
+    batch: ServedBatch, starts: Int64Array, count: int, *, crc_bytes: int
+) -> Int64Array:
     """Return the first connection id in each transaction that begins at the packets `starts`."""
     types = get_packet_event_types(batch, count)
     naming = np.flatnonzero(_IS_QUERY_EVENT[types] | (types == EventType.TRANSACTION_PAYLOAD))
@@ -92,7 +92,9 @@ def read_connection_ids(
     return ids
 
 
-def _read_mariadb_connection_ids(batch: ServedBatch, packets: Numbers, crc_bytes: int) -> Numbers:
+def _read_mariadb_connection_ids(
+    batch: ServedBatch, packets: Int64Array, crc_bytes: int
+) -> Int64Array:
     at = batch.offsets[packets] + PACKET_EVENT_OFFSET + _GTID_FLAGS_OFFSET
     flags = batch.read_integers_at(at, 1)
     at = at + 1 + 8 * (flags & _HAS_COMMIT_ID > 0)
@@ -101,7 +103,7 @@ def _read_mariadb_connection_ids(batch: ServedBatch, packets: Numbers, crc_bytes
     more = batch.read_integers_at(at, 1)
     at += 1 + (more & _HAS_ENGINES > 0) + 8 * (more & _ENDS_ALTER > 0)
     is_there = at + _CONNECTION_ID_BYTES <= batch.offsets[packets + 1] - crc_bytes
-    ids: Numbers = batch.read_integers_at(at, _CONNECTION_ID_BYTES) * (
+    ids: Int64Array = batch.read_integers_at(at, _CONNECTION_ID_BYTES) * (
         is_there & (more & _HAS_CONNECTION > 0)
     )
     return ids
@@ -117,7 +119,7 @@ async def find_files_after_restart(log: ReadableBinlog, first: str, last: str) -
     files = list(log.state.files)
     numbers = {file.served_name: number for number, file in enumerate(files)}
     found = []
-    with log.reading():
+    with log.guard_long_read():
         for former, file in pairwise(files[numbers.get(first, 0) : numbers.get(last, 0) + 1]):
             if not _is_next_file(former, file) or await _is_first_after_restart(log, file):
                 found.append(file)

@@ -9,13 +9,13 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.binlog.payload import PayloadReader
-from kingbus.binlog.payload import is_whole as is_whole_inside
+from kingbus.binlog.payload import is_event_untruncated as is_whole_inside
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.rows.row_counts import TableRows
+from kingbus.rows.row_counts import TableRowCounter
 from kingbus.search.connections import CONNECTION_ID_NOT_LOGGED, read_connection_id
 from kingbus.search.criteria import SearchCriteria
-from kingbus.statements.phrases import phrase_of
-from kingbus.statements.statement import DDL, QUERIES, Table, is_begin, statement_of
+from kingbus.statements.phrases import get_cached_search_phrase
+from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Table, is_begin, parse_query_event
 
 CACHED_TABLE_MAPS_MAX: Final = 4096
 """The maximum number of cached table descriptions."""
@@ -65,14 +65,14 @@ class TableMapCache:
     """A cache of decoded TABLE_MAP events, which stay the same until a table is altered."""
 
     def __init__(self) -> None:
-        self._tables: OrderedDict[bytes, TableRows] = OrderedDict()
+        self._tables: OrderedDict[bytes, TableRowCounter] = OrderedDict()
 
-    def of(self, event: bytes) -> TableRows:
+    def get_or_decode(self, event: bytes) -> TableRowCounter:
         """Return the decoded table of a TABLE_MAP event. Raises MalformedEventError."""
         body = event[HEADER_BYTES:]
         table = self._tables.get(body)
         if table is None:
-            table = self._tables[body] = TableRows(event)
+            table = self._tables[body] = TableRowCounter(event)
             if len(self._tables) > CACHED_TABLE_MAPS_MAX:
                 self._tables.popitem(last=False)
         return table
@@ -102,15 +102,15 @@ class TransactionSummary:
         self._says_text = not criteria.text
         self._is_unreadable = self._has_unknown_tables = False
         self._criteria = criteria
-        self._phrase = phrase_of(criteria.text)
+        self._phrase = get_cached_search_phrase(criteria.text)
         # This holds the statement of a ROWS_QUERY or ANNOTATE_ROWS event that did not match the
         # searched text. The statement is matched again once the following TABLE_MAP events show its
         # schema.
         self._annotation = ""
         self._known = tables
-        self._tables: dict[int, TableRows] = {}
+        self._tables: dict[int, TableRowCounter] = {}
         self._payload: PayloadReader | None = None
-        self._uncounted: dict[tuple[Table, str, int], tuple[TableRows, list[bytes]]] = {}
+        self._uncounted: dict[tuple[Table, str, int], tuple[TableRowCounter, list[bytes]]] = {}
         self._uncounted_bytes = 0
 
     @property
@@ -133,18 +133,22 @@ class TransactionSummary:
             return False
         if not self._criteria.has_table_condition or self._has_unknown_tables:
             return self._says_text and (not kind or kind in self.kinds)
-        return self._says_text and any(self._criteria.allows(*change) for change in self.changes)
+        return self._says_text and any(
+            self._criteria.matches_table_change(*change) for change in self.changes
+        )
 
     def _has_too_few_rows(self) -> bool:
         if self.rows() is None:
             return False
         return self._criteria.min_rows > sum(
-            rows for change, rows in self.changes.items() if self._criteria.allows(*change)
+            rows
+            for change, rows in self.changes.items()
+            if self._criteria.matches_table_change(*change)
         )
 
     def rows(self) -> int | None:
         """Return the number of changed rows, or None if it is unknown."""
-        self._count()
+        self._count_pending_rows()
         return sum(self.kinds.values()) if self.is_counted else None
 
     @property
@@ -161,11 +165,11 @@ class TransactionSummary:
             return self._criteria.kind
         return DDL if DDL in self.kinds else max(self.kinds, key=self.kinds.__getitem__, default="")
 
-    def take(self, event: bytes, *, is_whole: bool = True) -> None:
+    def add_event(self, event: bytes, *, is_whole: bool = True) -> None:
         """Read the next event, without its checksum; for a very large one, only the first part."""
         self._payload = PayloadReader() if event[4] == _PAYLOAD_EVENT_TYPE else None
         if self._payload is None:
-            self._read(event, is_whole=is_whole)
+            self._read_event(event, is_whole=is_whole)
         else:
             self.read_event_part(event)
 
@@ -177,13 +181,13 @@ class TransactionSummary:
             return
         try:
             for event in self._payload.take(part):
-                self._read(event, is_whole=is_whole_inside(event))
+                self._read_event(event, is_whole=is_whole_inside(event))
         except MalformedEventError:
             self._payload = None
             self._is_unreadable = True
             self.is_counted = False
 
-    def _read(self, event: bytes, *, is_whole: bool) -> None:
+    def _read_event(self, event: bytes, *, is_whole: bool) -> None:
         """Read an event. If that fails, only the number of rows becomes unknown."""
         type_ = event[4]
         self.server_id = self.server_id or int.from_bytes(
@@ -191,18 +195,18 @@ class TransactionSummary:
         )
         try:
             if type_ == _TABLE_MAP_EVENT_TYPE:
-                table = self._tables[table_id(event)] = self._known.of(event)
+                table = self._tables[table_id(event)] = self._known.get_or_decode(event)
                 # Match the statement again with this table's schema, because ROWS_QUERY and
                 # ANNOTATE_ROWS events do not name the default schema.
                 if self._annotation:
-                    self._say(self._annotation, table.schema)
+                    self._record_statement_text(self._annotation, table.schema)
             elif type_ in ROW_EVENTS:
                 self._read_rows(event, is_whole=is_whole)
-            elif type_ in QUERIES:
+            elif type_ in QUERY_EVENT_TYPES:
                 self._read_query(event)
             elif type_ in STATEMENT_TEXT_TYPES:
                 text = read_annotated_statement(event)
-                self._say(text, "")
+                self._record_statement_text(text, "")
                 self._annotation = (
                     text if not self._says_text and "." in self._criteria.text else ""
                 )
@@ -227,9 +231,9 @@ class TransactionSummary:
             self._uncounted.setdefault((name, kind, id(table)), (table, []))[1].append(event)
             self._uncounted_bytes += len(event) * _COMPRESSED_SIZE_FACTORS.get(event[4], 1)
             if self._uncounted_bytes >= PENDING_ROW_EVENT_BYTES_MAX:
-                self._count()
+                self._count_pending_rows()
 
-    def _count(self) -> None:
+    def _count_pending_rows(self) -> None:
         """Count the rows of the collected events, which is faster for many at once."""
         uncounted, self._uncounted, self._uncounted_bytes = self._uncounted, {}, 0
         try:
@@ -246,11 +250,11 @@ class TransactionSummary:
         self.connection = self.connection or read_connection_id(event)
         if is_begin(event):
             return
-        found = statement_of(event)
+        found = parse_query_event(event)
         if not found.kind:
             return
         self.thread_id = read_connection_id(event)
-        self._say(found.text, found.schema)
+        self._record_statement_text(found.text, found.schema)
         self._has_unknown_tables |= found.has_unknown_tables
         self.kinds.setdefault(found.kind, 0)
         for table in found.tables:
@@ -258,6 +262,6 @@ class TransactionSummary:
         if found.kind != DDL:
             self.is_counted = False
 
-    def _say(self, text: str, schema: str) -> None:
+    def _record_statement_text(self, text: str, schema: str) -> None:
         self.statement = self.statement or text[:STATEMENT_CHARS_MAX]
-        self._says_text = self._says_text or self._phrase.is_in(text, schema)
+        self._says_text = self._says_text or self._phrase.matches_statement(text, schema)

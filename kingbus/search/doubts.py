@@ -16,26 +16,34 @@ from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, BoolArray, Tran
 
 @dataclass(frozen=True, slots=True)
 class _Transaction:
-    """One transaction, identified by its index (`place`) among those that start in the batch."""
+    """One transaction, identified by its index (`index_in_batch`) among those that start in the
+    batch.
+    """
 
     batch: ServedBatch
     times: TransactionTimes
-    place: int
+    index_in_batch: int
 
     @property
     def gtid(self) -> str:
-        named = self.batch.transaction_before(int(self.batch.transaction_packets[self.place]) + 1)
+        named = self.batch.transaction_before(
+            int(self.batch.transaction_packets[self.index_in_batch]) + 1
+        )
         return format_gtid(*named) if named is not None and named[0] else ""
 
-    def option(self, name: str) -> str:
+    def format_cli_option(self, name: str) -> str:
         return f"`{name} {self.gtid}`" if self.gtid else "another time"
 
     def __str__(self) -> str:
-        times, at = self.times, self.place
-        time, logged, first = int(times.time[at]), int(times.logged[at]), int(times.first[at])
+        times, at = self.times, self.index_in_batch
+        time, logged, first = (
+            int(times.commit_time[at]),
+            int(times.logged_commit_time[at]),
+            int(times.first[at]),
+        )
         parts = [_format_time(time)]
-        if times.latest[at] != time:
-            parts.append(f"at the latest {_format_time(int(times.latest[at]))}")
+        if times.latest_commit_time[at] != time:
+            parts.append(f"at the latest {_format_time(int(times.latest_commit_time[at]))}")
         if times.is_replicated[at]:
             parts.append(f"committed on the original server at {_format_time(first)}")
         elif first != logged:
@@ -77,7 +85,7 @@ class EndUncertainty:
         if not count:
             return
         self._last = _Transaction(batch, times, count - 1)
-        is_ahead = np.maximum(times.logged, times.first)[:count] > self.limit
+        is_ahead = np.maximum(times.logged_commit_time, times.first)[:count] > self.limit
         ahead = _count_leading_true(is_ahead[::-1])
         if ahead < count or self._ahead is None:
             self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
@@ -86,7 +94,7 @@ class EndUncertainty:
         """Record the batch's last transaction as the last before the recovery's cut-off, if the
         search skipped that transaction.
         """
-        last = _Transaction(batch, times, len(times.time) - 1)
+        last = _Transaction(batch, times, len(times.commit_time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
@@ -95,7 +103,7 @@ class EndUncertainty:
         recovery's cut-off.
         """
         self._next = self._next or _Transaction(batch, times, place)
-        is_early = np.minimum(times.time, times.first)[place:] <= self.limit
+        is_early = np.minimum(times.commit_time, times.first)[place:] <= self.limit
         if not self._is_past:
             early = _count_leading_true(is_early)
             if early:
@@ -103,7 +111,7 @@ class EndUncertainty:
             self._is_past = early < len(is_early)
         # Ignore a statement that merely began early and is known to have ended late, because it
         # rightly lies after the cut-off.
-        is_early &= (times.is_replicated | (times.time <= self.limit))[place:]
+        is_early &= (times.is_replicated | (times.commit_time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
             self._stray = _Transaction(batch, times, place + int(is_early.argmax()))
 
@@ -119,9 +127,9 @@ class EndUncertainty:
         sides = [f"after {self._last}"] if self._last else []
         sides += [f"before {self._next}"] if self._next else []
         if self._next is not None:
-            reasons.append(f"{self._next.option('--before')} confirms this end")
+            reasons.append(f"{self._next.format_cli_option('--before')} confirms this end")
         elif self._last is not None:
-            reasons.append(f"{self._last.option('--after')} confirms this end")
+            reasons.append(f"{self._last.format_cli_option('--after')} confirms this end")
         return f"the end is {' and '.join(sides)}, but {'; '.join(reasons)}"
 
     def _why_end_may_be_late(self) -> str:
@@ -129,16 +137,16 @@ class EndUncertainty:
         if ahead is not None:
             return (
                 f"another clock puts transaction {ahead} after the requested time: "
-                f"{ahead.option('--before')} leaves it out"
+                f"{ahead.format_cli_option('--before')} leaves it out"
             )
-        if last is None or not last.times.may_be_later[last.place]:
+        if last is None or not last.times.may_have_committed_later[last.index_in_batch]:
             return ""
-        if self._is_skipped or 0 < last.times.received[last.place] <= self.limit:
+        if self._is_skipped or 0 < last.times.received_time[last.index_in_batch] <= self.limit:
             return ""
         return (
             "the binlog only tells when the last statement before the end began, and its "
             "transaction may have been committed after the requested time: "
-            f"{last.option('--before')} leaves it out"
+            f"{last.format_cli_option('--before')} leaves it out"
         )
 
     def _why_end_may_be_early(self) -> str:
@@ -148,9 +156,13 @@ class EndUncertainty:
             also = "and all before it" if self._behind else "but also later ones that precede it"
             return (
                 f"{which} may have been committed by the requested time, on the source or on an "
-                f"upstream server: {early.option('--after')} includes it, {also}"
+                f"upstream server: {early.format_cli_option('--after')} includes it, {also}"
             )
-        if self._next is None and last is not None and last.times.is_replicated[last.place]:
+        if (
+            self._next is None
+            and last is not None
+            and last.times.is_replicated[last.index_in_batch]
+        ):
             return (
                 "the source is a replica, and may lack transactions that its upstream server had "
                 "committed by the requested time"

@@ -12,7 +12,7 @@ from itertools import islice
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import Position, is_mariadb_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, is_mariadb_key
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
@@ -29,7 +29,7 @@ class LogEndNotFoundError(KingbusError):
     """The requested cut-off (a time or a GTID) cannot be found in the log. The message says why."""
 
 
-class NothingBeforeError(LogEndNotFoundError):
+class NoEarlierTransactionError(LogEndNotFoundError):
     """Nothing precedes the requested transaction, because it is the first transaction in the log
     and the archive.
     """
@@ -50,20 +50,20 @@ def _format_time(moment: float) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FoundEnd:
+class RecoveryEndAtTime:
     """The binlog position at which a point-in-time recovery to a requested time must stop, and how
     reliable that position is.
 
-    `certain` says that the relay has everything that the source committed until the requested time.
-    Otherwise the relay has everything up to the Unix time `received_until`, but perhaps not all
-    later transactions. `doubt` is a warning, without its full stop, if the commit times around the
-    position are ambiguous.
+    `is_log_complete` says that the relay has everything that the source committed until the
+    requested time. Otherwise the relay has everything up to the Unix time `received_until`, but
+    perhaps not all later transactions. `uncertainty_warning` is a warning, without its full stop,
+    if the commit times around the position are ambiguous.
     """
 
     end: LogEnd
-    certain: bool = True
+    is_log_complete: bool = True
     received_until: float | None = None
-    doubt: str = ""
+    uncertainty_warning: str = ""
 
 
 async def find_recovery_end(
@@ -76,14 +76,14 @@ async def find_recovery_end(
     """Find the end of the log right before or after one transaction, or at the Unix time `until`.
 
     Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until` the
-    log ends before the first transaction that may have been committed later. Raises EndError,
-    PurgedWhileReadingError and InstallingError.
+    log ends before the first transaction that may have been committed later. Raises
+    LogEndNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
     """
     assert sum(each is not None for each in (before, after, until)) == 1
     if until is not None:
         return (await find_end_at_time(log, until)).end
     end: LogEnd | None = None
-    with log.reading():
+    with log.guard_long_read():
         search = _EndSearch(log)
         if before is not None:
             end = await search.beside(before, is_after=False)
@@ -103,7 +103,8 @@ def _check_sequence_is_highest(end: LogEnd) -> None:
     """
     if end.fallen:
         raise LogEndNotFoundError(
-            f"the log has sequence numbers up to {Position.of(end.executed)} before {end.fallen}, "
+            "the log has sequence numbers up to "
+            f"{MariadbGtidPosition.from_gtid_set(end.executed)} before {end.fallen}, "
             "so a MariaDB server cannot be recovered to exactly that GTID",
             hint=(
                 "Choose a recovery end whose GTID has the highest sequence number of its domain "
@@ -115,16 +116,16 @@ def _check_sequence_is_highest(end: LogEnd) -> None:
 
 async def find_end_at_time(
     log: ReadableBinlog, until: float, *, received_until: float | None = None
-) -> FoundEnd:
+) -> RecoveryEndAtTime:
     """Find the end of the log as it was at the Unix time `until`.
 
     `received_until` is the last time at which the log had everything from the source, if known.
     Determine it before this call, because later arrivals may have been committed earlier. Raises
-    EndError, PurgedWhileReadingError and InstallingError.
+    LogEndNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
     """
-    found: FoundEnd | None = None
-    with log.reading():
-        found = await _EndSearch(log).at(until, received_until or 0.0)
+    found: RecoveryEndAtTime | None = None
+    with log.guard_long_read():
+        found = await _EndSearch(log).find_end_at_time(until, received_until or 0.0)
     assert found is not None, "`reading` raises if it ends early"
     _check_sequence_is_highest(found.end)
     return found
@@ -181,16 +182,16 @@ class _EndSearch:
                 end = await scan.end_before_transaction(row, 0)
                 assert end is not None, "it comes after the transaction"
                 return end
-            if is_found or not decode_cached_gtid_set(row.row.gtids).contains(gtids):
+            if is_found or not decode_cached_gtid_set(row.batch_row.gtids).contains(gtids):
                 continue
-            is_found, batch = True, await scan.batch(row)
+            is_found, batch = True, await scan.read_batch(row)
             place = _transaction_index(batch, uuid, tag, number) + is_after
-            if place < int(np.count_nonzero(batch.transaction_packets < row.row.packets)):
+            if place < int(np.count_nonzero(batch.transaction_packets < row.batch_row.packets)):
                 end = await scan.end_before_transaction(
                     row, place
                 ) or await self._last_end_before_file(at)
                 if end is None:
-                    raise NothingBeforeError(
+                    raise NoEarlierTransactionError(
                         f"there is nothing before transaction {name} in the relay's log or its "
                         "archive"
                     )
@@ -204,7 +205,9 @@ class _EndSearch:
         return end
 
     def _find_file_with_gtid(self, gtids: GtidSet, name: str) -> int:
-        """Return the number of the file that contains this transaction. Raises EndError."""
+        """Return the number of the file that contains this transaction. Raises
+        LogEndNotFoundError.
+        """
         state = self._log.state
         if purged_before_first_file(state).contains(gtids):
             raise LogEndNotFoundError(
@@ -225,7 +228,7 @@ class _EndSearch:
             )
         return ordinals.index(file.ordinal)
 
-    async def at(self, until: float, received_until: float) -> FoundEnd:
+    async def find_end_at_time(self, until: float, received_until: float) -> RecoveryEndAtTime:
         now = time.time()
         if until > now:
             raise LogEndNotFoundError(
@@ -237,8 +240,11 @@ class _EndSearch:
         if later is None:
             end = await self._last_end_before_file(len(self._files), doubts)
         else:
-            end = await later.scan.end_before_transaction(later.row, later.place)
-            if not later.place and (last := await later.scan.last_commit_times()) is not None:
+            end = await later.scan.end_before_transaction(later.row, later.index_in_batch)
+            if (
+                not later.index_in_batch
+                and (last := await later.scan.last_commit_times()) is not None
+            ):
                 doubts.record_last_before_end(*last)
             end = end or await self._last_end_before_file(later.file, doubts)
             await self._moments.scan_for_earlier_times(later, doubts)
@@ -246,11 +252,13 @@ class _EndSearch:
             raise time_before_log_error(until, self._files)
         doubt = doubts.sentence()
         if later is not None or until <= received_until:
-            return FoundEnd(end=end, doubt=doubt)
+            return RecoveryEndAtTime(end=end, uncertainty_warning=doubt)
         # The last transaction's time has only seconds, so more may have been committed in that
         # second.
         received_until = max(received_until, end.time - 1)
-        return FoundEnd(end=end, certain=False, received_until=received_until, doubt=doubt)
+        return RecoveryEndAtTime(
+            end=end, is_log_complete=False, received_until=received_until, uncertainty_warning=doubt
+        )
 
 
 def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
@@ -268,7 +276,7 @@ def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
 def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
     """Return a transaction's index among those that start in the batch."""
     place = 0
-    for run in batch.meta.gtid_runs:
+    for run in batch.batch_metadata.gtid_runs:
         if (run.uuid, run.tag) == (uuid, tag) and run.first <= number <= run.last:
             return place + number - run.first
         place += run.last - run.first + 1

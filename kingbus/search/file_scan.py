@@ -11,7 +11,7 @@ import numpy as np
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, Run, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import GtidRangeTuple, MariadbGtidPosition, split_domain_server_key
 from kingbus.binlog.mariadb_order import (
     format_out_of_order_domains,
     last_sequence_by_server,
@@ -22,9 +22,9 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     ARCHIVED_ROW_INDEX_BASE,
+    IndexedBatchMetadata,
     PurgedWhileReadingError,
     ReadableBinlog,
-    Row,
     decode_cached_gtid_set,
 )
 from kingbus.relay.walk import FileWalk
@@ -64,13 +64,13 @@ class FileScan:
         # These are the MariaDB GTID positions before and after the last index row that the scan
         # passed.
         self._position = self._passed = mariadb_position_at_end(self._executed, file.fallen)
-        self._current: Row | None = None
-        self._last: Row | None = None
+        self._current: IndexedBatchMetadata | None = None
+        self._last: IndexedBatchMetadata | None = None
         self._last_batch: ServedBatch | None = None
-        self._last_begun: Row | None = None
+        self._last_begun: IndexedBatchMetadata | None = None
         self._last_begun_batch: ServedBatch | None = None
 
-    async def next_row(self) -> Row | None:
+    async def next_row(self) -> IndexedBatchMetadata | None:
         """Advance to the file's next index row and return it, or return None at the end of the
         file.
 
@@ -81,14 +81,16 @@ class FileScan:
         self._current = await self._walk.next_row()
         return self._current
 
-    async def _advance_past_row(self, row: Row) -> None:
-        if not (row_starts_transaction(row) or row.row.begins_in_transaction):
+    async def _advance_past_row(self, row: IndexedBatchMetadata) -> None:
+        if not (row_starts_transaction(row) or row.batch_row.begins_in_transaction):
             return
         self._executed = self._update_executed_set()
         self._last = row
         # Read the events of an archived batch now, in case they are needed later, because an
         # archived file can only be read forwards.
-        self._last_batch = await self.batch(row) if row.index >= ARCHIVED_ROW_INDEX_BASE else None
+        self._last_batch = (
+            await self.read_batch(row) if row.index >= ARCHIVED_ROW_INDEX_BASE else None
+        )
         if row_starts_transaction(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
         self._position, self._passed = (
@@ -96,18 +98,20 @@ class FileScan:
             self._passed.after(await self._mariadb_gtids_in_order(row)),
         )
 
-    async def _mariadb_gtids_in_order(self, row: Row) -> Iterable[Run]:
+    async def _mariadb_gtids_in_order(self, row: IndexedBatchMetadata) -> Iterable[GtidRangeTuple]:
         """Return the MariaDB GTIDs of a batch of events in the order in which they were logged. The
         events are read only if several servers wrote to one domain, because otherwise the batch's
         GTID set shows the last GTID of each domain.
         """
-        ends = last_sequence_by_server(decode_cached_gtid_set(row.row.gtids))
+        ends = last_sequence_by_server(decode_cached_gtid_set(row.batch_row.gtids))
         if len({split_domain_server_key(key)[0] for key in ends}) == len(ends):
             return [(key, "", last, last) for key, last in ends.items()]
-        return (self._last_batch or await self.batch(row)).list_gtid_ranges_before(row.row.packets)
+        return (self._last_batch or await self.read_batch(row)).list_gtid_ranges_before(
+            row.batch_row.packets
+        )
 
-    async def batch(self, row: Row) -> ServedBatch:
-        return await self._walk.batch(row)
+    async def read_batch(self, row: IndexedBatchMetadata) -> ServedBatch:
+        return await self._walk.read_batch(row)
 
     def _update_executed_set(self) -> GtidSet:
         """Add the GTIDs of the batch of events that the scan passed last to the executed GTID set,
@@ -116,22 +120,22 @@ class FileScan:
         All of that batch's transactions are complete, since other transactions follow them.
         """
         if self._last is not None:
-            for run in decode_cached_gtid_set(self._last.row.gtids).runs():
+            for run in decode_cached_gtid_set(self._last.batch_row.gtids).runs():
                 self._executed.add(*run)
         return self._executed
 
-    async def end_before_transaction(self, row: Row, place: int) -> LogEnd | None:
+    async def end_before_transaction(self, row: IndexedBatchMetadata, place: int) -> LogEnd | None:
         """Return the binlog position and executed GTID set just before transaction number `place`
         (from 0) of the current batch of events, `row`.
 
         Return None if that transaction is the first of the binlog file.
         """
-        if not place and not row.row.begins_in_transaction:
+        if not place and not row.batch_row.begins_in_transaction:
             return await self.end_of_last_transaction()
-        batch = await self.batch(row)
+        batch = await self.read_batch(row)
         executed = self._update_executed_set().copy()
         stop = int(batch.transaction_packets[place])
-        return await self._end(batch, executed, self._passed, stop=stop)
+        return await self._build_log_end(batch, executed, self._passed, stop=stop)
 
     async def end_of_last_transaction(self) -> LogEnd | None:
         """Return the position and GTID set after the last transaction that the scan has passed, or
@@ -139,12 +143,14 @@ class FileScan:
         """
         if self._last is None:
             return None
-        batch = self._last_batch or await self.batch(self._last)
-        return await self._end(
-            batch, self._executed.copy(), self._position, stop=self._last.row.packets
+        batch = self._last_batch or await self.read_batch(self._last)
+        return await self._build_log_end(
+            batch, self._executed.copy(), self._position, stop=self._last.batch_row.packets
         )
 
-    async def start_before(self, row: Row, place: int) -> tuple[Row, int] | None:
+    async def previous_transaction_start(
+        self, row: IndexedBatchMetadata, place: int
+    ) -> tuple[IndexedBatchMetadata, int] | None:
         """Find the transaction that precedes transaction number `place` (from 0) of the current
         batch of events, `row`. Return the batch and the binlog position at which it starts.
 
@@ -152,16 +158,16 @@ class FileScan:
         """
         if not place:
             return await self.last_transaction_start()
-        batch = await self.batch(row)
+        batch = await self.read_batch(row)
         return row, batch.position_of(int(batch.transaction_packets[place - 1]))
 
-    async def last_transaction_start(self) -> tuple[Row, int] | None:
+    async def last_transaction_start(self) -> tuple[IndexedBatchMetadata, int] | None:
         """Return the row and start position of the last transaction that the scan has passed, or
         None.
         """
         if self._last_begun is None:
             return None
-        batch, packets = await self._batch_of_last_start(), self._last_begun.row.packets
+        batch, packets = await self._batch_of_last_start(), self._last_begun.batch_row.packets
         last = int(np.count_nonzero(batch.transaction_packets < packets)) - 1
         return self._last_begun, batch.position_of(int(batch.transaction_packets[last]))
 
@@ -174,15 +180,15 @@ class FileScan:
             return None
         batch = await self._batch_of_last_start()
         return batch, read_transaction_times(
-            batch, self._last_begun.row.packets, file=self._walk.file
+            batch, self._last_begun.batch_row.packets, file=self._walk.file
         )
 
     async def _batch_of_last_start(self) -> ServedBatch:
         assert self._last_begun is not None
-        return self._last_begun_batch or await self.batch(self._last_begun)
+        return self._last_begun_batch or await self.read_batch(self._last_begun)
 
-    async def _end(
-        self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
+    async def _build_log_end(
+        self, batch: ServedBatch, executed: GtidSet, position: MariadbGtidPosition, *, stop: int
     ) -> LogEnd:
         """Build the point at which a recovery would stop (binlog position, executed GTIDs and
         commit time) after the last transaction before the batch's packet number `stop`.
@@ -195,7 +201,7 @@ class FileScan:
         committed = _last_commit_time(batch, stop, file)
         if not committed and self._last_begun is not None:
             committed = _last_commit_time(
-                await self._batch_of_last_start(), self._last_begun.row.packets, file
+                await self._batch_of_last_start(), self._last_begun.batch_row.packets, file
             )
         return LogEnd(
             ordinal=file.ordinal,
@@ -224,11 +230,11 @@ def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
 
 def position_of_packet(batch: ServedBatch, packet: int) -> int:
     """Return the position of the event that begins with this packet, or the end of the batch."""
-    return batch.position_of(packet) if packet < batch.count else batch.meta.end_position
+    return batch.position_of(packet) if packet < batch.count else batch.batch_metadata.end_position
 
 
-def row_starts_transaction(row: Row) -> bool:
+def row_starts_transaction(row: IndexedBatchMetadata) -> bool:
     """Return whether a committed transaction starts in the events that this row of the log's index
     covers.
     """
-    return row.row.first_transaction < row.row.packets
+    return row.batch_row.first_transaction < row.batch_row.packets

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from kingbus.search.criteria import SearchCriteria
 from kingbus.statements.statement import DDL
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 SOURCE_SILENCE_SECONDS_MAX: Final = 5
 """A connected source sends events or heartbeats more often than this."""
@@ -35,7 +35,7 @@ SearchWarnings = dict[SearchWarningCode, str]
 """The warnings of a search, as a sentence for each code. Empty sentences are ignored."""
 
 
-def joined(limits: SearchWarnings) -> str:
+def join_search_warnings(limits: SearchWarnings) -> str:
     """Join the sentences into one warning."""
     return "; ".join(filter(None, limits.values()))
 
@@ -43,7 +43,7 @@ def joined(limits: SearchWarnings) -> str:
 def warnings_as_json(limits: SearchWarnings) -> dict[str, Any]:
     """Return the `warning` and `warnings` fields for the last line of a search's JSON answer."""
     coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
-    return {"warning": joined(limits) or None, "warnings": coded}
+    return {"warning": join_search_warnings(limits) or None, "warnings": coded}
 
 
 def explain_unlogged_changes(criteria: SearchCriteria) -> str:
@@ -79,7 +79,8 @@ def warn_unknown_connection(count: int) -> str:
     if not count:
         return ""
     return (
-        f"the log does not name the connection of {counted(count, 'transaction')} that "
+        "the log does not name the connection of "
+        f"{format_count_with_noun(count, 'transaction')} that "
         "may match otherwise (MariaDB logs it for row events only from 11.5 on)"
     )
 

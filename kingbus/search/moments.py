@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, ReadableBinlog, Row
+from kingbus.relay.served_rows import ARCHIVED_ROW_INDEX_BASE, IndexedBatchMetadata, ReadableBinlog
 from kingbus.relay.walk import FileWalk
 from kingbus.search.commit_times import (
     file_committed_by,
@@ -33,14 +33,14 @@ earlier timestamps.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FirstLaterTransaction:
     """The first transaction that may have been committed after a requested time. `file` is the
-    index of its binlog file in the searched list, `row` is its batch of events, `place` is its
-    index in that batch, and `position` is its binlog position.
+    index of its binlog file in the searched list, `row` is its batch of events, `index_in_batch` is
+    its index in that batch, and `position` is its binlog position.
     """
 
     file: int
     scan: FileScan
-    row: Row
-    place: int
+    row: IndexedBatchMetadata
+    index_in_batch: int
     position: int
 
 
@@ -61,20 +61,20 @@ class CommitTimeSearch:
         for number in await self.files_with_commits_after(limit):
             file = self.files[number]
             scan = FileScan(self._log, file)
-            near = await self.near(file, limit)
+            near = await self.bisect_file_by_time(file, limit)
             while (row := await scan.next_row()) is not None:
                 if row.index < near or not row_starts_transaction(row):
                     continue
-                batch = await scan.batch(row)
-                times = read_transaction_times(batch, row.row.packets, file=file)
-                is_later = times.latest > limit
+                batch = await scan.read_batch(row)
+                times = read_transaction_times(batch, row.batch_row.packets, file=file)
+                is_later = times.latest_commit_time > limit
                 place = int(is_later.argmax()) if is_later.any() else len(is_later)
                 if doubts is not None:
                     doubts.record_before_end(batch, times, place)
                 if place < len(is_later):
                     position = batch.position_of(int(batch.transaction_packets[place]))
                     return FirstLaterTransaction(
-                        file=number, scan=scan, row=row, place=place, position=position
+                        file=number, scan=scan, row=row, index_in_batch=place, position=position
                     )
         return None
 
@@ -91,12 +91,12 @@ class CommitTimeSearch:
             walk = FileWalk(self._log, file, first=first)
             while (row := await walk.next_row()) is not None:
                 if row_starts_transaction(row):
-                    batch = await walk.batch(row)
-                    times = read_transaction_times(batch, row.row.packets, file=file)
+                    batch = await walk.read_batch(row)
+                    times = read_transaction_times(batch, row.batch_row.packets, file=file)
                     place = batch.transactions_before(later.position) if first else 0
-                    if place < len(times.time):
+                    if place < len(times.commit_time):
                         doubts.record_after_end(batch, times, place)
-                size, rows = size + row.row.bytes, rows + 1
+                size, rows = size + row.batch_row.bytes, rows + 1
                 if size >= LOOKAHEAD_BYTES or rows >= LOOKAHEAD_INDEX_ROWS:
                     return
             first = 0
@@ -128,11 +128,13 @@ class CommitTimeSearch:
         walk = FileWalk(self._log, file)
         while (row := await walk.next_row()) is not None:
             if row_starts_transaction(row):
-                times = read_transaction_times(await walk.batch(row), row.row.packets, file=file)
-                return bool(times.latest[0] > limit)
+                times = read_transaction_times(
+                    await walk.read_batch(row), row.batch_row.packets, file=file
+                )
+                return bool(times.latest_commit_time[0] > limit)
         return True
 
-    async def near(self, file: FileRow, limit: int) -> int:
+    async def bisect_file_by_time(self, file: FileRow, limit: int) -> int:
         """Bisect a binlog file to find where a search for transactions committed after `limit` can
         start. Return a Raft log index before which there are none, or 0 to start at the file's
         beginning.
@@ -148,11 +150,14 @@ class CommitTimeSearch:
             if row is None:
                 break
             batch = await self._log.read_batch(row)
-            received = batch.meta.received_time
+            received = batch.batch_metadata.received_time
             # Skip the first half only if the events' own timestamps are early enough too. If the
             # source's clock is fast, those transactions must be read, so that the warning about an
             # uncertain recovery end can name them.
-            if received and latest_commit_time(max(received, batch.meta.last_time)) <= limit:
+            if (
+                received
+                and latest_commit_time(max(received, batch.batch_metadata.last_time)) <= limit
+            ):
                 low, index = middle, row.index
             else:
                 high = middle

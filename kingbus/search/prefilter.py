@@ -9,16 +9,16 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.relay.contents import (
     ANNOTATION_EVENT_MASK,
-    COMPRESSED,
+    COMPRESSED_EVENT_MASK,
     ROW_EVENT_MASK,
-    Contents,
-    Types,
+    BinlogContentSummary,
+    EventTypeArray,
     build_event_type_mask,
     casefold_identifier,
     get_packet_event_types,
@@ -29,7 +29,7 @@ from kingbus.relay.contents import (
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.search.criteria import SearchCriteria
-from kingbus.statements.phrases import phrase_of
+from kingbus.statements.phrases import get_cached_search_phrase
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 
 _SEARCH_WORDS_MAX: Final = 3
@@ -41,7 +41,7 @@ _ROW_EVENT_TYPES_BY_KIND: Final = {
     kind: build_event_type_mask(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
     for kind in (INSERT, UPDATE, DELETE)
 }
-_IS_COMPRESSED_EVENT: Final = COMPRESSED | build_event_type_mask(
+_IS_COMPRESSED_EVENT: Final = COMPRESSED_EVENT_MASK | build_event_type_mask(
     *(it for it in EventType if "COMPRESSED" in it.name)
 )
 _ASCII_LOWERCASE_TABLE: Final = np.arange(256, dtype=np.uint8)
@@ -63,7 +63,7 @@ kind.
 """
 
 
-class Prefilter:
+class CandidateEventFinder:
     """Finds the events that may match a search. Pass it the batches of one file in order.
 
     The order matters because it remembers the table ids of the requested tables.
@@ -71,11 +71,11 @@ class Prefilter:
 
     def __init__(self, criteria: SearchCriteria, *, crc_bytes: int) -> None:
         self._criteria = criteria
-        self._tables = criteria.candidates
+        self._tables = criteria.candidate_tables
         self._crc_bytes = crc_bytes
         self._ids: set[int] = set()
 
-    def packets(self, batch: ServedBatch, count: int) -> Numbers | None:
+    def find_candidate_packets(self, batch: ServedBatch, count: int) -> Int64Array | None:
         """Return the indexes of the packets, among the batch's first `count`, whose events may
         match the search. Return None if the search has no condition by which events could be ruled
         out.
@@ -84,9 +84,9 @@ class Prefilter:
         if not self._tables and not criteria.kind and not criteria.text:
             return None
         types = get_packet_event_types(batch, count)
-        parts = [np.flatnonzero(COMPRESSED[types])]
+        parts = [np.flatnonzero(COMPRESSED_EVENT_MASK[types])]
         if criteria.text:
-            parts.append(self._texts(batch, types))
+            parts.append(self._find_text_candidates(batch, types))
         else:
             parts += [
                 self._find_row_candidates(batch, types),
@@ -94,7 +94,7 @@ class Prefilter:
             ]
         return np.unique(np.concatenate(parts))
 
-    def statements(self, batch: ServedBatch, count: int) -> Numbers:
+    def find_candidate_statements(self, batch: ServedBatch, count: int) -> Int64Array:
         """Return the packets with statements that may match, except inside compressed
         transactions.
         """
@@ -102,7 +102,9 @@ class Prefilter:
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
         return np.union1d(compressed, self._find_statement_candidates(batch, types))
 
-    def may_have_enough_rows(self, batch: ServedBatch, starts: Numbers, count: int) -> _BoolArray:
+    def may_have_enough_rows(
+        self, batch: ServedBatch, starts: Int64Array, count: int
+    ) -> _BoolArray:
         """Return for each transaction whether it is large enough for `min_rows`, at a byte per
         row.
         """
@@ -112,7 +114,7 @@ class Prefilter:
         room[self._find_statement_candidates(batch, types)] = np.inf
         return np.add.reduceat(room, starts) >= self._criteria.min_rows
 
-    def _find_row_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
+    def _find_row_candidates(self, batch: ServedBatch, types: EventTypeArray) -> Int64Array:
         tables, kind = self._tables, self._criteria.kind
         if kind == DDL:
             return _NO_PACKETS
@@ -126,7 +128,7 @@ class Prefilter:
         self._ids.update(table_ids(batch, maps).tolist())
         return rows[np.isin(table_ids(batch, rows), list(self._ids))]
 
-    def _find_statement_candidates(self, batch: ServedBatch, types: Types) -> Numbers:
+    def _find_statement_candidates(self, batch: ServedBatch, types: EventTypeArray) -> Int64Array:
         """Return the statements that may be of the requested kind and name a requested table or
         schema.
         """
@@ -154,7 +156,7 @@ class Prefilter:
         ]
         return queries[np.array(named, dtype=np.bool_)]
 
-    def _texts(self, batch: ServedBatch, types: Types) -> Numbers:
+    def _find_text_candidates(self, batch: ServedBatch, types: EventTypeArray) -> Int64Array:
         statements = locate_batch_statements(batch, types, crc_bytes=self._crc_bytes)[0]
         texts = np.union1d(statements, np.flatnonzero(ANNOTATION_EVENT_MASK[types]))
         words = _longest_search_words(self._criteria.text)
@@ -175,7 +177,7 @@ class Prefilter:
 _NO_PACKETS: Final = np.zeros(0, dtype=np.int64)
 
 
-def _find_table_maps(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
+def _find_table_maps(table: Table, batch: ServedBatch, maps: Int64Array) -> Int64Array:
     """Return those of the TABLE_MAP packets `maps` that describe the table."""
     if str(table).isascii():
         data = np.frombuffer(batch.packets, np.uint8)
@@ -190,11 +192,12 @@ def _find_table_maps(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers
     return maps[np.isin(table_ids(batch, maps), own)]
 
 
-def may_match(criteria: SearchCriteria, contents: Contents | None) -> bool:
+def may_match(criteria: SearchCriteria, contents: BinlogContentSummary | None) -> bool:
     """Return whether a part of the log may contain a match, judging only by the stored summary of
     its `contents`.
 
-    The result is False only if `Prefilter.packets` would find nothing there.
+    The result is False only if `CandidateEventFinder.find_candidate_packets` would find nothing
+    there.
     """
     if contents is None or contents.has_compressed:
         return True
@@ -202,14 +205,14 @@ def may_match(criteria: SearchCriteria, contents: Contents | None) -> bool:
         return contents.has_annotations or all(
             map(contents.may_contain_word, _longest_search_words(criteria.text) or [b""])
         )
-    tables = criteria.candidates
+    tables = criteria.candidate_tables
     if not tables and not criteria.kind:
         return True
     has_name = any(map(contents.may_contain_word, _statement_keywords(tables) or [b""]))
     return has_name or _may_have_rows(tables, criteria.kind, contents)
 
 
-def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> bool:
+def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: BinlogContentSummary) -> bool:
     if kind == DDL or contents.tables is None:
         return kind != DDL
     events = [
@@ -256,10 +259,13 @@ def table_names_in_sql(tables: tuple[Table, ...]) -> list[bytes]:
 
 def _longest_search_words(text: str) -> list[bytes]:
     """Return the longest words that every statement with this phrase must contain."""
-    return [word.encode() for word in sorted(phrase_of(text).words, key=len)[-_SEARCH_WORDS_MAX:]]
+    return [
+        word.encode()
+        for word in sorted(get_cached_search_phrase(text).words, key=len)[-_SEARCH_WORDS_MAX:]
+    ]
 
 
-def _match_table_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> Numbers:
+def _match_table_names(data: npt.NDArray[np.uint8], places: Int64Array, table: Table) -> Int64Array:
     """Return the indexes of the offsets at which the table's length-prefixed schema and name
     stand.
     """
@@ -270,7 +276,7 @@ def _match_table_names(data: npt.NDArray[np.uint8], places: Numbers, table: Tabl
     return found[_match_prefixed_text(data, behind, table.name)]
 
 
-def _match_prefixed_text(data: npt.NDArray[np.uint8], places: Numbers, text: str) -> Numbers:
+def _match_prefixed_text(data: npt.NDArray[np.uint8], places: Int64Array, text: str) -> Int64Array:
     """Return the indexes of the offsets at which this length-prefixed text stands, in any case."""
     letters = _ASCII_LOWERCASE_TABLE[np.frombuffer(text.encode(), np.uint8)]
     found = np.flatnonzero(data[places] == len(letters))

@@ -27,7 +27,7 @@ from kingbus.search.limits import (
     explain_unlogged_changes,
     warn_unknown_connection,
 )
-from kingbus.search.search import Search, find_transactions_around
+from kingbus.search.search import TransactionSearch, find_transactions_around
 from kingbus.search.times import TimeError, parse_time
 from kingbus.search.xa_outcomes import (
     XA_PREPARED_OUTCOME,
@@ -67,8 +67,8 @@ HELD_MAX: Final = 10_000
 _WARNING_LIST_CHARS_MAX: Final = 500
 _IN_GAP_MESSAGE: Final = "is in an accepted gap, and was never received"
 
-Facts = Mapping[str, Any]
-ResultCallback = Callable[[Sequence[Facts]], Awaitable[None]]
+SearchResultJson = Mapping[str, Any]
+ResultCallback = Callable[[Sequence[SearchResultJson]], Awaitable[None]]
 """A callback that receives results as `{"found": …}`, several at once, and regular progress as
 `{"read": …, "size": …}`.
 """
@@ -90,7 +90,7 @@ class SearchRequest:
     def __init__(self, given: Mapping[str, str], *, limit: int, min_rows: int = 0) -> None:
         """Parse the options in `given`, which maps names to texts. Times without a zone are in UTC.
 
-        Raises QuestionError, and EndError for a moment in the future.
+        Raises SearchOptionError, and LogEndNotFoundError for a moment in the future.
         """
         try:
             gtids = transactions(given["gtid"]) if given.get("gtid") else None
@@ -188,21 +188,22 @@ def _parse_time_option(
 class SearchSummary:
     """The summary of a finished search.
 
-    `is_cut` says that there may be more results than the limit. `limits` has the warnings about
-    what the search could not see.
+    `is_cut` says that there may be more results than the limit. `search_warnings` has the warnings
+    about what the search could not see.
     """
 
     is_cut: bool
     is_empty: bool
-    limits: SearchWarnings
+    search_warnings: SearchWarnings
 
 
-async def answer(
+async def run_search_request(
     log: ReadableBinlog, question: SearchRequest, report: ResultCallback
 ) -> SearchSummary:
     """Run the search, and pass the results to `report`, oldest first.
 
-    Raises EndError for a moment before all transactions, and any error of reading the log.
+    Raises LogEndNotFoundError for a moment before all transactions, and any error of reading the
+    log.
     """
     if question.moment is not None:
         before, after = await find_transactions_around(log, question.moment)
@@ -210,9 +211,9 @@ async def answer(
             for ended in await resolve_xa_outcomes(log, [found] if found else []):
                 await report([{"found": {**found_as_json(ended), "side": side}}])
         return SearchSummary(
-            is_cut=False, is_empty=False, limits=await warn_outside_log(log, question)
+            is_cut=False, is_empty=False, search_warnings=await warn_outside_log(log, question)
         )
-    search = Search(log, question.criteria, limit=question.limit, follows_renames=True)
+    search = TransactionSearch(log, question.criteria, limit=question.limit, follows_renames=True)
     results = _ResultReporter(log, question.criteria, report)
     reported_at = trio.current_time()
     while (part := await search.step()) is not None:
@@ -222,16 +223,18 @@ async def answer(
             reported_at = trio.current_time()
     await results.flush()
     limits = await warn_outside_log(log, question)
-    if search.unread:
+    if search.rename_scan_error:
         limits[SearchWarningCode.RENAMES_UNREAD] = (
             "a table that was renamed later may be found only by the name that it had at the "
-            f"time, because the later log cannot be read: {search.unread}"
+            f"time, because the later log cannot be read: {search.rename_scan_error}"
         )
     if question.criteria.connection:
         limits[SearchWarningCode.NO_CONNECTION] = warn_unknown_connection(search.unnamed)
         limits[SearchWarningCode.CONNECTION_REUSED] = await results.connection_reuse_warning()
     return SearchSummary(
-        is_cut=search.left <= 0, is_empty=results.is_empty, limits=limits | dict(results.limits())
+        is_cut=search.left <= 0,
+        is_empty=results.is_empty,
+        search_warnings=limits | dict(results.iter_warnings()),
     )
 
 
@@ -270,9 +273,9 @@ class _ResultReporter:
         listed = []
         for found in await resolve_xa_outcomes(self._log, held):
             name = found.gtid or f"{found.file}:{found.position}"
-            if found.xa == XA_PREPARED_OUTCOME:
+            if found.xa_outcome == XA_PREPARED_OUTCOME:
                 self._prepared.append(name)
-            if found.xa == XA_ROLLED_BACK_OUTCOME and wants_changes:
+            if found.xa_outcome == XA_ROLLED_BACK_OUTCOME and wants_changes:
                 self._left_out.append(name)
             else:
                 listed.append(found)
@@ -303,7 +306,7 @@ class _ResultReporter:
             f"server counts anew at each start: {escape_and_truncate(why, _WARNING_LIST_CHARS_MAX)}"
         )
 
-    def limits(self) -> Iterator[tuple[SearchWarningCode, str]]:
+    def iter_warnings(self) -> Iterator[tuple[SearchWarningCode, str]]:
         for code, what, names in (
             (SearchWarningCode.XA_ROLLED_BACK, "rolled back, and are not listed", self._left_out),
             (
@@ -366,7 +369,7 @@ async def _log_start_time(log: ReadableBinlog) -> int:
     file = log.state.files[0]
     if not file.cut_position:
         return file.first_time * MICROSECONDS_PER_SECOND
-    search = Search(log, SearchCriteria(), limit=1)
+    search = TransactionSearch(log, SearchCriteria(), limit=1)
     while (part := await search.step()) is not None:
         if part:
             return part[0].time
@@ -417,7 +420,7 @@ def found_as_json(found: FoundTransaction) -> dict[str, Any]:
         "server_id": found.server_id,
         "thread_id": found.thread_id,
         "connection": found.connection,
-        "xa": found.xa or None,
+        "xa": found.xa_outcome or None,
     }
 
 

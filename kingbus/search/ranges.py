@@ -23,12 +23,12 @@ async def read_file_ranges(
     """Read the bytes of each (start, stop) range of a file, and pass them to `take`.
 
     The ranges must be in order, and each must start with an event. Ranges of one batch are passed
-    on together. Raises RangeError, and any error of reading the log.
+    on together. Raises RangeNotStoredError, and any error of reading the log.
     """
     data, data_at = b"", 0
     parts: list[bytes] = []
-    with log.reading():
-        walk = await FileWalk.at(log, file, ranges[0][0] if ranges else 0)
+    with log.guard_long_read():
+        walk = await FileWalk.starting_at_position(log, file, ranges[0][0] if ranges else 0)
         for start, stop in ranges:
             at = start
             while at < stop:
@@ -44,13 +44,13 @@ async def read_file_ranges(
                     raise RangeNotStoredError(
                         f"position {at} of {file.served_name} is not in the log or the archive"
                     )
-                if at == start and row.row.end_position < start:
+                if at == start and row.batch_row.end_position < start:
                     continue
-                batch = await walk.batch(row)
+                batch = await walk.read_batch(row)
                 data_at = (
                     batch.first_byte_position if batch.begins_event.any() else data_at + len(data)
                 )
-                packets = clip_row_to_visible_end(row, log.state.visible).row.packets
+                packets = clip_row_to_visible_end(row, log.state.visible).batch_row.packets
                 data = await log.in_thread(partial(event_bytes, batch, packets))
         if parts:
             await take(b"".join(parts))

@@ -17,13 +17,17 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.relay.contents import Contents, find_statements_with_words, may_have_statement
+from kingbus.relay.contents import (
+    BinlogContentSummary,
+    find_statements_with_words,
+    may_have_statement,
+)
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.relay.walk import FilteredWalk, RowFilterPredicate, Step
+from kingbus.relay.walk import BinlogScanStep, FilteredWalk, RowFilterPredicate
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import Prefilter, may_match, table_names_in_sql
+from kingbus.search.prefilter import CandidateEventFinder, may_match, table_names_in_sql
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import DDL, Statement, Table, statement_of
+from kingbus.statements.statement import DDL, Statement, Table, parse_query_event
 
 DDL_STATEMENTS_KEPT_MAX: Final = 50_000
 """The maximum number of RENAME, CREATE and DROP statements that are kept in memory while the log is
@@ -92,9 +96,9 @@ class RenameTracker:
         except KingbusError as error:
             step, self.unread = None, str(error)
         if step is not None:
-            if self._has_match or step.parts:
+            if self._has_match or step.rows_and_batches:
                 self._files.add(step.file.ordinal)
-            if step.parts:
+            if step.rows_and_batches:
                 await self._log.in_thread(
                     partial(self._read.extend, self._iter_naming_statements(step))
                 )
@@ -116,7 +120,7 @@ class RenameTracker:
         self._read.clear()
         return True
 
-    def _needs_log_part(self, gtids: GtidSet, contents: Contents | None) -> bool:
+    def _needs_log_part(self, gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
         self._has_match = self._has_match or may_match(self._criteria, contents)
         if not may_have_statement(gtids, contents, self._words):
             return False
@@ -125,21 +129,23 @@ class RenameTracker:
             names += [b"database", b"schema"]
         return may_have_statement(gtids, contents, names)
 
-    def _iter_naming_statements(self, step: Step) -> Iterator[tuple[_LogPosition, Statement]]:
+    def _iter_naming_statements(
+        self, step: BinlogScanStep
+    ) -> Iterator[tuple[_LogPosition, Statement]]:
         crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
         verbs = {"CREATE", "DROP"} if self._words is TABLE_NAMING_KEYWORDS else set()
-        relevant = Prefilter(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
-        for row, batch in step.parts:
-            packets = relevant.statements(batch, row.row.packets)
+        relevant = CandidateEventFinder(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
+        for row, batch in step.rows_and_batches:
+            packets = relevant.find_candidate_statements(batch, row.batch_row.packets)
             for packet, event in find_statements_with_words(
                 self._words, batch, packets, crc_bytes=crc_bytes
             ):
                 with suppress(MalformedEventError):
-                    found = statement_of(event)
+                    found = parse_query_event(event)
                     if (found.renames or found.verb in verbs) and any(
-                        self._wanted.allows(each, DDL) for each in found.tables
+                        self._wanted.matches_table_change(each, DDL) for each in found.tables
                     ):
-                        text = found.text if found.object == "TRIGGER" else ""
+                        text = found.text if found.object_kind == "TRIGGER" else ""
                         place = step.file.ordinal, batch.position_of(packet)
                         yield place, replace(found, text=text)
 
@@ -162,7 +168,7 @@ class RenameTracker:
     def _build_name_history(self) -> None:
         history, criteria = TableHistory(ignores_case=True), self._criteria
         for place, statement in self._read:
-            history.add(statement)
+            history.add_ddl_statement(statement)
             self._places.append(place)
         # In a search with a time range, match a table's other names only while no table has the
         # requested name. `undo` selects transactions by time range and table, and must not pick up
@@ -173,9 +179,9 @@ class RenameTracker:
             for name, start, end in history.spans(table):
                 # If the table was newly created under this name, match the name from one DDL
                 # statement earlier, so that the search also finds the CREATE statement itself.
-                is_new = start > 0 and not history.name_at(name, start - 1, start - 1)
+                is_new = start > 0 and not history.get_table_name_at(name, start - 1, start - 1)
                 for point in range(start - is_new, end or len(names)):
-                    if not (has_period and history.name_at(table, point, point)):
+                    if not (has_period and history.get_table_name_at(table, point, point)):
                         names[point][name] = None
         self._by_point = [replace(criteria, tables=tuple(each)) for each in names]
         every = dict.fromkeys(name for each in names for name in each)

@@ -13,12 +13,12 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, ServedBatch
-from kingbus.relay.served_rows import Row
+from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.search.commit_times import (
     CLOCK_TOLERANCE_MICROSECONDS,
     BoolArray,
@@ -33,7 +33,7 @@ from kingbus.search.connections import (
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.descriptions import TableMapCache, TransactionSummary
 from kingbus.search.file_scan import position_of_packet, trim_to_transaction_end
-from kingbus.search.prefilter import Prefilter
+from kingbus.search.prefilter import CandidateEventFinder
 
 KEPT_BYTES_MAX: Final = 64 << 20
 """The maximum number of bytes of a large transaction that a search buffers unparsed while it does
@@ -55,7 +55,7 @@ class _OpenTransaction:
     time: int
     position: int
     description: TransactionSummary
-    matters: bool = False
+    has_candidate_events: bool = False
     kept: list[_PacketRange] = field(default_factory=list)
     kept_bytes: int = 0
 
@@ -80,7 +80,7 @@ class FileScanner:
         self._criteria = criteria
         self._tables = tables
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        self._relevant = Prefilter(criteria, crc_bytes=self._crc_bytes)
+        self._relevant = CandidateEventFinder(criteria, crc_bytes=self._crc_bytes)
         self._has_window = criteria.since is not None or criteria.until is not None
         self._open: _OpenTransaction | None = None
         self.is_past = False
@@ -92,20 +92,22 @@ class FileScanner:
         their events do not record a connection id.
         """
 
-    def take(self, row: Row, batch: ServedBatch, limit: int) -> list[FoundTransaction]:
+    def scan_batch(
+        self, row: IndexedBatchMetadata, batch: ServedBatch, limit: int
+    ) -> list[FoundTransaction]:
         """Scan the file's next batch, and return up to `limit` matching transactions that end in
         it.
         """
-        count = row.row.packets
+        count = row.batch_row.packets
         starts = batch.transaction_packets
         starts = starts[starts < count]
-        relevant = self._relevant.packets(batch, count)
+        relevant = self._relevant.find_candidate_packets(batch, count)
         found: list[FoundTransaction] = []
         if self._open is not None:
             stop = int(starts[0]) if len(starts) else count
-            self._open.matters |= relevant is None or bool((relevant < stop).any())
+            self._open.has_candidate_events |= relevant is None or bool((relevant < stop).any())
             self._add_part(self._open, (batch, 0, stop))
-            if not batch.meta.closes_transaction:
+            if not batch.batch_metadata.closes_transaction:
                 return found
             found += self._finish_transaction(self._open, batch, stop)
             self._open = None
@@ -134,7 +136,7 @@ class FileScanner:
                 time.sleep(0)
             start = int(starts[number])
             begun = self._begin_transaction(batch, start, gtid, int(times[number]))
-            begun.matters = True
+            begun.has_candidate_events = True
             self._read_part_events(begun.description, (batch, start, stops[number]))
             found += self._finish_transaction(begun, batch, stops[number])
         if closed < len(starts) and allowed[-1]:
@@ -142,14 +144,14 @@ class FileScanner:
             (committed,) = commit_times(batch, count, first=last, file=self._file).tolist()
             (gtid,) = _format_gtids_at(batch, [len(starts) - 1])
             self._open = self._begin_transaction(batch, last, gtid, committed)
-            self._open.matters = bool(matters[-1])
+            self._open.has_candidate_events = bool(matters[-1])
             self._add_part(self._open, (batch, last, count))
         return found
 
     def _filter_by_connection(
         self,
         batch: ServedBatch,
-        starts: Numbers,
+        starts: Int64Array,
         count: int,
         allowed: BoolArray,
         matters: BoolArray,
@@ -167,30 +169,30 @@ class FileScanner:
         """Return whether the last transaction that starts in the batch continues in the next
         one.
         """
-        meta = batch.meta
+        meta = batch.batch_metadata
         return count == batch.count and meta.visible_transactions < len(batch.transaction_packets)
 
     def _match_position_time_gtid(
-        self, batch: ServedBatch, starts: Numbers, count: int
+        self, batch: ServedBatch, starts: Int64Array, count: int
     ) -> npt.NDArray[np.bool_]:
         """Return for each transaction whether it matches by position, time and GTID."""
         allowed = np.ones(len(starts), dtype=np.bool_)
         times = read_transaction_times(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
-            allowed &= times.time <= self._criteria.until
+            allowed &= times.commit_time <= self._criteria.until
             # Decide whether the scan is past the searched time range by when the relay received the
             # events, because commit timestamps need not increase. Once the relay had caught up with
             # the source, no later transaction can have an earlier commit time.
-            arrived = batch.meta.caught_up_time * 1000
+            arrived = batch.batch_metadata.caught_up_time * 1000
             self.is_past = arrived > self._criteria.until + 2 * CLOCK_TOLERANCE_MICROSECONDS
         if times is not None and self._criteria.since is not None:
-            allowed &= times.latest >= self._criteria.since
+            allowed &= times.latest_commit_time >= self._criteria.since
         if self._criteria.position is not None:
             first, stop = (batch.transactions_before(self._criteria.position + at) for at in (0, 1))
             allowed[:first] = allowed[stop:] = False
         if self._criteria.gtids is not None:
             at = 0
-            for run in batch.meta.gtid_runs:
+            for run in batch.batch_metadata.gtid_runs:
                 end = at + run.last - run.first + 1
                 if not _overlaps_gtid_range(
                     self._criteria.gtids, run.uuid, run.tag, run.first, run.last
@@ -226,7 +228,7 @@ class FileScanner:
         """
         begun.kept.append(part)
         begun.kept_bytes += len(part[0].packets)
-        if not begun.matters:
+        if not begun.has_candidate_events:
             if begun.kept_bytes < KEPT_BYTES_MAX:
                 return
             begun.description.is_counted = False
@@ -237,7 +239,7 @@ class FileScanner:
     def _read_part_events(self, description: TransactionSummary, part: _PacketRange) -> None:
         for data, begins, is_whole in iter_event_data(*part, crc_bytes=self._crc_bytes):
             if begins:
-                description.take(data, is_whole=is_whole)
+                description.add_event(data, is_whole=is_whole)
             else:
                 description.read_event_part(data)
 
@@ -246,8 +248,8 @@ class FileScanner:
     ) -> Sequence[FoundTransaction]:
         """Finish a transaction that ends before the packet `stop`, and return it if it matches."""
         description = begun.description
-        if not (begun.matters and description.matches):
-            if begun.matters and description.connection == CONNECTION_ID_NOT_LOGGED:
+        if not (begun.has_candidate_events and description.matches):
+            if begun.has_candidate_events and description.connection == CONNECTION_ID_NOT_LOGGED:
                 self.unnamed += description.matches_any_connection
             return ()
         rows, end = (
@@ -292,7 +294,7 @@ def iter_event_data(
 def _format_gtids_at(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
     """Yield the GTIDs of the batch's transactions with these rising indexes; "" if anonymous."""
     at = before = 0
-    for run in batch.meta.gtid_runs:
+    for run in batch.batch_metadata.gtid_runs:
         first, end = run.first - before, before + run.last - run.first + 1
         if at < (stop := bisect_left(numbers, end)):
             origin = format_gtid(run.uuid, run.tag, 1)[:-1] if run.uuid else ""
@@ -302,4 +304,4 @@ def _format_gtids_at(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str
 
 
 def _overlaps_gtid_range(gtids: GtidSet, uuid: bytes, tag: str, first: int, last: int) -> bool:
-    return bool(uuid) and gtids.overlaps_run(uuid, tag, first, last)
+    return bool(uuid) and gtids.overlaps_range(uuid, tag, first, last)

@@ -11,10 +11,10 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import ReadableBinlog, Row
-from kingbus.relay.walk import FileWalk, FilteredWalk, Progress
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
+from kingbus.relay.walk import FileWalk, FilteredWalk, ScanProgress
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, file_started_after
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.descriptions import TableMapCache
@@ -28,7 +28,7 @@ from kingbus.state.contents import copy_protobuf_message
 from kingbus.statements.statement import ALL_TABLES
 
 
-class Search:
+class TransactionSearch:
     """One search for transactions, up to where the log ended when the search began. It finds at
     most `limit` transactions.
     """
@@ -57,21 +57,21 @@ class Search:
         self._scanner: tuple[FileRow, FileScanner] | None = None
 
     @property
-    def progress(self) -> Progress:
-        return Progress(read=0, size=0) if self._steps is None else self._steps.progress
+    def progress(self) -> ScanProgress:
+        return ScanProgress(read=0, size=0) if self._steps is None else self._steps.progress
 
     @property
-    def unread(self) -> str:
+    def rename_scan_error(self) -> str:
         """Why renames could not be followed to the end of the log; "" if they were."""
         return self._renames.unread if self._renames else ""
 
     async def step(self) -> Sequence[FoundTransaction] | None:
         """Search the next part of the log, and return its results; None at the end or at the limit.
 
-        Raises PurgedWhileReadingError and InstallingError.
+        Raises PurgedWhileReadingError and SnapshotInstallingError.
         """
         found: Sequence[FoundTransaction] | None = None
-        with self._log.reading():
+        with self._log.guard_long_read():
             self._steps = self._steps or await self._prepare_walk()
             found = await self._search_next_part(self._steps) if self._steps else ()
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
@@ -112,7 +112,7 @@ class Search:
             left = {moments.files[each].ordinal for each in numbers}
             files = [each for each in files if each.ordinal in left]
             if files:
-                first = await moments.near(files[0], criteria.since - 1)
+                first = await moments.bisect_file_by_time(files[0], criteria.since - 1)
         # Copy the metadata of the last binlog file, which changes in place. If that file's
         # beginning is purged during the scan for table renames, the later read notices the purge by
         # comparing with this copy.
@@ -148,19 +148,21 @@ class Search:
             ranges += [(middle, last), (first, middle)]
         return found
 
-    def _needs_log_part(self, gtids: GtidSet, contents: Contents | None) -> bool:
+    def _needs_log_part(self, gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
         wanted = self._criteria.gtids
         return (wanted is None or gtids.overlaps(wanted)) and may_match(self._criteria, contents)
 
     async def _search_next_part(self, steps: FilteredWalk) -> Sequence[FoundTransaction] | None:
         step = await steps.next() if self.left > 0 else None
-        if step is None or not step.parts:
+        if step is None or not step.rows_and_batches:
             return None if step is None else ()
         if self._scanner is None or self._scanner[0] is not step.file:
             at = self._renames.criteria_at if self._renames else None
             self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables, at)
         scanner = self._scanner[1]
-        found = await self._log.in_thread(partial(_scan_batches, scanner, step.parts, self.left))
+        found = await self._log.in_thread(
+            partial(_scan_batches, scanner, step.rows_and_batches, self.left)
+        )
         self.left -= len(found)
         self.unnamed, scanner.unnamed = self.unnamed + scanner.unnamed, 0
         if scanner.is_past:
@@ -169,11 +171,11 @@ class Search:
 
 
 def _scan_batches(
-    scanner: FileScanner, parts: Sequence[tuple[Row, ServedBatch]], limit: int
+    scanner: FileScanner, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]], limit: int
 ) -> list[FoundTransaction]:
     found: list[FoundTransaction] = []
     for row, batch in parts:
-        found += scanner.take(row, batch, limit - len(found))
+        found += scanner.scan_batch(row, batch, limit - len(found))
         if len(found) >= limit:
             break
     return found
@@ -184,18 +186,18 @@ async def find_transactions_around(
 ) -> tuple[FoundTransaction | None, FoundTransaction | None]:
     """Find the last transaction committed up to a moment, and the first one after it.
 
-    The moment is in microseconds. Raises EndError if nothing was committed by then, and also
-    PurgedWhileReadingError and InstallingError.
+    The moment is in microseconds. Raises LogEndNotFoundError if nothing was committed by then, and
+    also PurgedWhileReadingError and SnapshotInstallingError.
     """
     before: FoundTransaction | None = None
     after: FoundTransaction | None = None
-    with log.reading():
+    with log.guard_long_read():
         moments = CommitTimeSearch(log)
         later = await moments.find_first_committed_after(moment)
         number, start = len(moments.files), None
         if later is not None:
             number, scan = later.file, later.scan
-            start = await scan.start_before(later.row, later.place)
+            start = await scan.previous_transaction_start(later.row, later.index_in_batch)
             after = await _describe_transaction_at(
                 log, moments.files[number], later.row, later.position
             )
@@ -214,7 +216,7 @@ async def find_transactions_around(
 
 
 async def _describe_transaction_at(
-    log: ReadableBinlog, file: FileRow, row: Row, position: int
+    log: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata, position: int
 ) -> FoundTransaction | None:
     """Read and summarize the transaction that begins at the binlog `position`, within the batch of
     events that `row` describes. Return None if no transaction begins there.
@@ -222,8 +224,8 @@ async def _describe_transaction_at(
     walk = FileWalk(log, file, first=row.first)
     scanner = FileScanner(walk.file, SearchCriteria(position=position), TableMapCache())
     while (each := await walk.next_row()) is not None:
-        batch = await walk.batch(each)
-        found = await log.in_thread(partial(scanner.take, each, batch, 1))
+        batch = await walk.read_batch(each)
+        found = await log.in_thread(partial(scanner.scan_batch, each, batch, 1))
         if found:
             return found[0]
     return None

@@ -14,12 +14,12 @@ import numpy as np
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.served_batch import ServedBatch, event_bytes
-from kingbus.relay.served_rows import ReadableBinlog, Row
-from kingbus.relay.walk import FilteredWalk, Progress
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog
+from kingbus.relay.walk import FilteredWalk, ScanProgress
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.prefilter import Prefilter, may_match
+from kingbus.search.prefilter import CandidateEventFinder, may_match
 from kingbus.statements.statement import Table
 
 
@@ -28,7 +28,7 @@ class BinlogChunk(NamedTuple):
 
     data: bytes
     has_checksums: bool
-    progress: Progress
+    progress: ScanProgress
 
 
 async def read_table_transactions(
@@ -44,7 +44,7 @@ async def read_table_transactions(
     """
     wanted = [SearchCriteria(tables=(each,)) for each in tables]
 
-    def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
+    def needs(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
         if not wanted or contents is None or contents.may_contain_word(b""):
             return True
         return any(may_match(each, contents) for each in wanted)
@@ -52,7 +52,7 @@ async def read_table_transactions(
     files = [each for each in log.state.files if each.ordinal >= first.ordinal]
     steps = FilteredWalk(log, files, needs, position=position)
     pickers: dict[int, _TransactionPicker] = {}
-    with log.reading():
+    with log.guard_long_read():
         while (step := await steps.next()) is not None:
             ordinal, has_checksums = step.file.ordinal, bool(step.file.start.checksum_algorithm)
             if ordinal not in pickers:
@@ -60,8 +60,8 @@ async def read_table_transactions(
                 pickers = {
                     ordinal: _TransactionPicker(wanted, start, crc_bytes=CRC_BYTES * has_checksums)
                 }
-            pick = partial(pickers[ordinal].pick, step.parts)
-            data = await log.in_thread(pick) if step.parts else b""
+            pick = partial(pickers[ordinal].pick, step.rows_and_batches)
+            data = await log.in_thread(pick) if step.rows_and_batches else b""
             await take(BinlogChunk(data, has_checksums, steps.progress))
 
 
@@ -69,13 +69,15 @@ class _TransactionPicker:
     """Selects the wanted transactions from one file's batches, in order. It may run in a thread."""
 
     def __init__(self, wanted: Sequence[SearchCriteria], position: int, *, crc_bytes: int) -> None:
-        self._filters = [Prefilter(each, crc_bytes=crc_bytes) for each in wanted]
-        self._of_any_table = Prefilter(SearchCriteria(), crc_bytes=crc_bytes)
+        self._filters = [CandidateEventFinder(each, crc_bytes=crc_bytes) for each in wanted]
+        self._of_any_table = CandidateEventFinder(SearchCriteria(), crc_bytes=crc_bytes)
         self._position = position
         self._keeps_last = False
 
-    def pick(self, parts: Sequence[tuple[Row, ServedBatch]]) -> bytes:
-        return b"".join(self._select_from_batch(batch, row.row.packets) for row, batch in parts)
+    def pick(self, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]) -> bytes:
+        return b"".join(
+            self._select_from_batch(batch, row.batch_row.packets) for row, batch in parts
+        )
 
     def _select_from_batch(self, batch: ServedBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
@@ -84,10 +86,12 @@ class _TransactionPicker:
         owners = np.searchsorted(starts, np.arange(count), side="right")
         keeps = np.full(len(starts) + 1, not self._filters)
         for each in self._filters:
-            keeps[owners[each.packets(batch, count)]] = True
-        keeps[owners[self._of_any_table.statements(batch, count)]] = True
-        keeps[-1] |= count == batch.count and batch.meta.ends_in_transaction
-        keeps[0] = self._keeps_last and (batch.meta.begins_in_transaction or not self._filters)
+            keeps[owners[each.find_candidate_packets(batch, count)]] = True
+        keeps[owners[self._of_any_table.find_candidate_statements(batch, count)]] = True
+        keeps[-1] |= count == batch.count and batch.batch_metadata.ends_in_transaction
+        keeps[0] = self._keeps_last and (
+            batch.batch_metadata.begins_in_transaction or not self._filters
+        )
         keeps[1 : 1 + batch.transactions_before(self._position)] = False
         self._keeps_last = bool(keeps[-1])
         return event_bytes(batch, count, only=keeps[owners]) if keeps[owners].any() else b""

@@ -57,7 +57,7 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
     if len(text) > _TIME_TEXT_CHARS_MAX:
         raise TimeError(f"a text of {len(text)} characters is not a time")
     now = (now or datetime.now(UTC)).astimezone(zone)
-    return _TimeParser(" ".join(text.split()), zone, now).moment()
+    return _TimeParser(" ".join(text.split()), zone, now).parse_datetime()
 
 
 class _TimeParser:
@@ -73,7 +73,7 @@ class _TimeParser:
     def _build_time_error(self, why: str, hint: str = "") -> TimeError:
         return TimeError(f"{self._text!r} {why}", hint=hint)
 
-    def moment(self) -> datetime:
+    def parse_datetime(self) -> datetime:
         lower = self._text.lower()
         if lower == "now":
             return self._now
@@ -91,7 +91,7 @@ class _TimeParser:
         clock = _TIME_OF_DAY_PATTERN.search(text)
         rest = text if clock is None else f"{text[: clock.start()]} {text[clock.end() :]}"
         for word in filter(None, _WORD_SEPARATOR_PATTERN.split(rest)):
-            self._take(word)
+            self._parse_date_or_zone_word(word)
         if clock is not None and clock[6]:
             self._zone_words.insert(0, clock[6])
         try:
@@ -112,7 +112,7 @@ class _TimeParser:
         except OverflowError:
             raise self._build_time_error("is too long ago to be represented as a date") from None
 
-    def _take(self, word: str) -> None:
+    def _parse_date_or_zone_word(self, word: str) -> None:
         """Interpret one word outside the time of day as a part of the date or as a time zone."""
         lower = word.lower().removesuffix(".")
         if len(lower) >= 3 and any(name.startswith(lower) for name in _WEEKDAY_NAMES):
@@ -190,7 +190,7 @@ class _TimeParser:
         if zone.upper() in {"Z", "UTC", "GMT"}:
             return local.replace(tzinfo=UTC)
         if (offset := _UTC_OFFSET_PATTERN.fullmatch(zone)) is not None:
-            return local.replace(tzinfo=self._fixed(offset))
+            return local.replace(tzinfo=self._timezone_from_utc_offset(offset))
         for fold in (0, 1):
             here = local.replace(tzinfo=self._zone, fold=fold)
             if here.tzname() == zone and here.astimezone(UTC).astimezone(self._zone) == here:
@@ -200,7 +200,7 @@ class _TimeParser:
         except (ZoneInfoNotFoundError, ValueError, OSError):
             raise self._build_time_error(f"has the unknown time zone {zone!r}") from None
 
-    def _fixed(self, offset: re.Match[str]) -> timezone:
+    def _timezone_from_utc_offset(self, offset: re.Match[str]) -> timezone:
         minutes = int(offset[2]) * 60 + int(offset[3] or 0)
         if minutes > 14 * 60 or int(offset[3] or 0) > 59:
             raise self._build_time_error("has an invalid time zone")

@@ -54,14 +54,16 @@ async def open_log_with_archive(
     async def call_with_timeout(call: Callable[[], Awaitable[_T]]) -> _T:
         with trio.move_on_after(answer_seconds):
             return await call()
-        raise StoreError(f"{catalogue.store.shown} has not answered for {answer_seconds:g} s")
+        raise StoreError(
+            f"{catalogue.store.display_location} has not answered for {answer_seconds:g} s"
+        )
 
     refresh = partial(
         _retry_store_call, partial(call_with_timeout, archive.refresh), retry_for_seconds
     )
 
     async def fetch(file: "ArchivedFile", number: int) -> bytes:
-        read = partial(file.chunk, catalogue.store, number)
+        read = partial(file.read_chunk, catalogue.store, number)
         in_thread = partial(
             trio.to_thread.run_sync, read, abandon_on_cancel=True, limiter=_get_thread_limiter()
         )

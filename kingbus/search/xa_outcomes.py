@@ -16,14 +16,14 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, ReadableBinlog, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, ReadableBinlog
 from kingbus.relay.walk import FilteredWalk
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.search.prefilter import Prefilter, may_match
+from kingbus.search.prefilter import CandidateEventFinder, may_match
 from kingbus.search.scanner import iter_event_data
-from kingbus.statements.statement import QUERIES, statement_of
+from kingbus.statements.statement import QUERY_EVENT_TYPES, parse_query_event
 
 XA_PREPARED_OUTCOME: Final = "prepared"
 XA_COMMITTED_OUTCOME: Final = "committed"
@@ -48,7 +48,9 @@ async def resolve_xa_outcomes(
     The log is read from the first XA transaction on until all of them have ended. Errors of reading
     the log are passed on.
     """
-    result = [replace(found, xa=XA_PREPARED_OUTCOME) if found.xid else found for found in every]
+    result = [
+        replace(found, xa_outcome=XA_PREPARED_OUTCOME) if found.xid else found for found in every
+    ]
     ahead = deque(at for at, found in enumerate(every) if found.xid)
     if not ahead:
         return result
@@ -60,11 +62,11 @@ async def resolve_xa_outcomes(
     steps = FilteredWalk(
         log, files[numbers[first.file] :], _may_contain_xa_end, position=first.position
     )
-    with log.reading():
+    with log.guard_long_read():
         while (ahead or prepared) and (step := await steps.next()) is not None:
             number = numbers[step.file.served_name]
             for position, xid, outcome in await log.in_thread(
-                partial(_find_xa_ends, step.file, step.parts)
+                partial(_find_xa_ends, step.file, step.rows_and_batches)
             ):
                 while ahead:
                     found = every[ahead[0]]
@@ -72,35 +74,41 @@ async def resolve_xa_outcomes(
                         break
                     prepared[found.xid.lower()] = ahead.popleft()
                 if (at := prepared.pop(xid, None)) is not None:
-                    result[at] = _ended(every[at], outcome)
+                    result[at] = _with_xa_outcome(every[at], outcome)
     return result
 
 
-def _may_contain_xa_end(_gtids: GtidSet, contents: Contents | None) -> bool:
+def _may_contain_xa_end(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
     # Ignore the statement texts that annotate row events, because XA COMMIT and XA ROLLBACK change
     # no rows.
     return may_match(_XA_SEARCH_CRITERIA, contents and replace(contents, has_annotations=False))
 
 
-def _ended(found: FoundTransaction, outcome: str) -> FoundTransaction:
+def _with_xa_outcome(found: FoundTransaction, outcome: str) -> FoundTransaction:
     if outcome == XA_ROLLED_BACK_OUTCOME:
-        return replace(found, xa=outcome, kind="", rows=0, changes={})
-    return replace(found, xa=outcome)
+        return replace(found, xa_outcome=outcome, kind="", rows=0, changes={})
+    return replace(found, xa_outcome=outcome)
 
 
-def _find_xa_ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_XaEnd]:
+def _find_xa_ends(
+    file: FileRow, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch]]
+) -> list[_XaEnd]:
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    relevant = Prefilter(_XA_SEARCH_CRITERIA, crc_bytes=crc_bytes)
+    relevant = CandidateEventFinder(_XA_SEARCH_CRITERIA, crc_bytes=crc_bytes)
     ends = []
     for row, batch in parts:
-        packets = relevant.packets(batch, row.row.packets)
+        packets = relevant.find_candidate_packets(batch, row.batch_row.packets)
         assert packets is not None, "the criteria have a text"
-        for packet in packets[np.isin(batch.event_types[packets], list(QUERIES))].tolist():
+        for packet in packets[
+            np.isin(batch.event_types[packets], list(QUERY_EVENT_TYPES))
+        ].tolist():
             event, _, _ = next(iter_event_data(batch, packet, packet + 1, crc_bytes=crc_bytes))
             try:
-                statement = statement_of(event)
+                statement = parse_query_event(event)
             except MalformedEventError:
                 continue
-            if outcome := _OUTCOME_BY_XA_VERB.get((statement.verb, statement.object)):
-                ends.append((batch.position_of(packet), statement.label.lower(), outcome))
+            if outcome := _OUTCOME_BY_XA_VERB.get((statement.verb, statement.object_kind)):
+                ends.append(
+                    (batch.position_of(packet), statement.savepoint_name_or_xa_id.lower(), outcome)
+                )
     return ends

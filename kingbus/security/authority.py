@@ -32,7 +32,7 @@ from kingbus.security.secrets import ClusterSecret, Secret
 
 MEMBER_ROLE: Final = "member"
 """The role in a member's certificate."""
-API: Final = "api"
+ADMIN_API_ROLE: Final = "api"
 """The role in the certificate of a member's admin API, which gives no access anywhere."""
 AUTHORITY_NAME: Final = "kingbus cluster CA"
 """The prefix of the common name of every generation of the certificate authority."""
@@ -66,7 +66,7 @@ _CA_VALID_UNTIL: Final = datetime(2124, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
+class MemberCertificateIdentity:
     """The member that a certificate names."""
 
     cluster_id: int
@@ -74,7 +74,7 @@ class Identity:
     role: str
 
     @classmethod
-    def of(cls, certificate: bytes) -> Self | None:
+    def from_certificate(cls, certificate: bytes) -> Self | None:
         """Read the member's identity from a verified certificate (DER), or None if it names
         none.
         """
@@ -113,20 +113,20 @@ class IssuedCertificate:
 
     certificate: str
     key: Secret = field(repr=False)
-    renewed_at: datetime
+    renewal_due_at: datetime
 
-    def is_due(self, now: datetime) -> bool:
+    def is_due_for_renewal(self, now: datetime) -> bool:
         """Return whether it is time to renew the certificate.
 
         That is also the case if the clock was ahead when the certificate was issued, because other
         members would refuse it for a long time.
         """
-        issued_at = self.renewed_at - CERTIFICATE_LIFETIME + RENEWAL_LEAD_TIME
-        return not issued_at - CLOCK_SKEW_MAX <= now < self.renewed_at
+        issued_at = self.renewal_due_at - CERTIFICATE_LIFETIME + RENEWAL_LEAD_TIME
+        return not issued_at - CLOCK_SKEW_MAX <= now < self.renewal_due_at
 
 
 @dataclass(frozen=True, kw_only=True)
-class Authority:
+class ClusterCertificateAuthority:
     """One generation of the cluster's certificate authority.
 
     Its derived values are cached, because every connection needs them.
@@ -136,7 +136,9 @@ class Authority:
     key: ec.EllipticCurvePrivateKey = field(repr=False)
 
     @staticmethod
-    def of(secret: ClusterSecret, generation: int = 1) -> "Authority":
+    def derive_from_cluster_key(
+        secret: ClusterSecret, generation: int = 1
+    ) -> "ClusterCertificateAuthority":
         """Derive the certificate authority of the given generation from a cluster key."""
         return _cached_authority(secret.key, generation)
 
@@ -147,22 +149,26 @@ class Authority:
 
     def certificate(self) -> str:
         """Return the authority's own certificate (PEM), which verifies members' certificates."""
-        return self._own.public_bytes(serialization.Encoding.PEM).decode()
+        return self._self_signed_certificate.public_bytes(serialization.Encoding.PEM).decode()
 
     @cached_property
-    def _own(self) -> x509.Certificate:
+    def _self_signed_certificate(self) -> x509.Certificate:
         return _sign_ca_certificate(self, by=self)
 
-    def with_successor(self, successor: "Authority") -> "FormerAuthority":
+    def with_successor(self, successor: "ClusterCertificateAuthority") -> "FormerAuthority":
         """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
         der = serialization.Encoding.DER
         return FormerAuthority(
-            certificate=self._own.public_bytes(der),
-            successor=_sign_ca_certificate(successor, by=self).public_bytes(der),
+            certificate=self._self_signed_certificate.public_bytes(der),
+            successor_certificate=_sign_ca_certificate(successor, by=self).public_bytes(der),
         )
 
     def issue(
-        self, identity: Identity, now: datetime, *, hosts: Sequence[x509.GeneralName] = ()
+        self,
+        identity: MemberCertificateIdentity,
+        now: datetime,
+        *,
+        hosts: Sequence[x509.GeneralName] = (),
     ) -> IssuedCertificate:
         """Issue a certificate with a new key, valid for both the client and the server side."""
         key = ec.generate_private_key(_ELLIPTIC_CURVE)
@@ -183,7 +189,7 @@ class Authority:
         return IssuedCertificate(
             certificate=made.public_bytes(serialization.Encoding.PEM).decode(),
             key=Secret(pem.decode()),
-            renewed_at=now + CERTIFICATE_LIFETIME - RENEWAL_LEAD_TIME,
+            renewal_due_at=now + CERTIFICATE_LIFETIME - RENEWAL_LEAD_TIME,
         )
 
     def issue_client(
@@ -229,12 +235,14 @@ class Authority:
         if shown.issuer != self.name:
             return False
         try:
-            shown.verify_directly_issued_by(self._own)
+            shown.verify_directly_issued_by(self._self_signed_certificate)
         except (ValueError, TypeError, InvalidSignature):
             return False
         return True
 
-    def sign_certificate_ownership(self, member: Identity, fingerprint: bytes) -> bytes:
+    def sign_certificate_ownership(
+        self, member: MemberCertificateIdentity, fingerprint: bytes
+    ) -> bytes:
         """Sign a statement that the operator-provided certificate with this fingerprint belongs to
         `member`.
 
@@ -244,7 +252,7 @@ class Authority:
         return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM)
 
     def verifies_ownership_proof(
-        self, member: Identity, fingerprint: bytes, signature: bytes
+        self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
         """Return whether this authority made `signature`, which states that the certificate with
         this fingerprint belongs to `member`.
@@ -267,13 +275,15 @@ class Authority:
         )
 
 
-def _statement_to_sign(member: Identity, fingerprint: bytes) -> bytes:
+def _statement_to_sign(member: MemberCertificateIdentity, fingerprint: bytes) -> bytes:
     # No certificate begins with this text, so the signature cannot be misused to forge one.
     named = f"kingbus {member.role} {member.cluster_id:x} {member.member_id:x} "
     return named.encode() + fingerprint
 
 
-def _sign_ca_certificate(authority: Authority, *, by: Authority) -> x509.Certificate:
+def _sign_ca_certificate(
+    authority: ClusterCertificateAuthority, *, by: ClusterCertificateAuthority
+) -> x509.Certificate:
     own, theirs = authority.key.public_key(), by.key.public_key()
     return (
         x509.CertificateBuilder()
@@ -292,8 +302,8 @@ def _sign_ca_certificate(authority: Authority, *, by: Authority) -> x509.Certifi
 
 
 @lru_cache(maxsize=4 * (TRUSTED_FUTURE_GENERATIONS + 1))
-def _cached_authority(key: bytes, generation: int) -> Authority:
-    return Authority(generation=generation, key=_derive_ca_key(key, generation))
+def _cached_authority(key: bytes, generation: int) -> ClusterCertificateAuthority:
+    return ClusterCertificateAuthority(generation=generation, key=_derive_ca_key(key, generation))
 
 
 def _derive_ca_key(key: bytes, generation: int) -> ec.EllipticCurvePrivateKey:
@@ -327,7 +337,7 @@ def _find_issuer_generation(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Trust:
+class TrustedAuthorities:
     """The authorities that a member accepts: the present generation and later ones.
 
     `next_secret` is the cluster key to which the members are changing.
@@ -338,7 +348,7 @@ class Trust:
     next_secret: ClusterSecret | None = None
 
     @classmethod
-    def of(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
+    def from_key_announcement(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
         """Determine which of the cluster's certificate authorities this node trusts. The
         authorities are derived from the cluster key, and `announced` is the Raft log's record of
         the current key and CA generation.
@@ -348,9 +358,9 @@ class Trust:
         node was given is assumed to be still valid.
         """
         if announced is not None:
-            present = secret.chosen(announced.former_id or announced.key_id)
+            present = secret.with_current_key(announced.former_id or announced.key_id)
         else:
-            present = secret.others[0] if secret.others else None
+            present = secret.decrypt_only_keys[0] if secret.decrypt_only_keys else None
         # Use the CA generation from the Raft log only with the cluster key that it was recorded
         # for. The authority of any other key starts again at generation 1.
         generation = max(announced.generation, 1) if announced and present else 1
@@ -359,18 +369,18 @@ class Trust:
         return cls(secret=present, generation=generation, next_secret=secret)
 
     @property
-    def authority(self) -> Authority:
+    def authority(self) -> ClusterCertificateAuthority:
         """The authority that issues this member's certificate."""
-        return Authority.of(self.secret, self.generation)
+        return ClusterCertificateAuthority.derive_from_cluster_key(self.secret, self.generation)
 
-    def accepted(self) -> str:
+    def accepted_authorities_pem(self) -> str:
         """Return the certificates (PEM) of all accepted authorities."""
         coming = (
             trusted_authorities_pem(self.next_secret, 1) if self.next_secret is not None else ""
         )
         return trusted_authorities_pem(self.secret, self.generation) + coming
 
-    def updated_from_certificate(self, certificate: bytes) -> "Trust":
+    def updated_from_certificate(self, certificate: bytes) -> "TrustedAuthorities":
         """Return the trusted authorities, updated for a certificate (DER) that another member has
         presented.
 
@@ -379,7 +389,7 @@ class Trust:
         """
         return self._find_issuing_trust(certificate, CA_GENERATIONS_MAX) or self
 
-    def precedes(self, other: "Trust") -> bool:
+    def is_older_than(self, other: "TrustedAuthorities") -> bool:
         """Return whether `other` trusts a newer generation of the cluster's CA, or the CA of the
         next cluster key.
         """
@@ -392,7 +402,7 @@ class Trust:
         return self._find_issuing_trust(certificate, TRUSTED_FUTURE_GENERATIONS) is not None
 
     def verifies_ownership_proof(
-        self, member: Identity, fingerprint: bytes, signature: bytes
+        self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
         """Return whether an accepted authority signed that a certificate is this member's."""
         accepted = [*_accepted_generations(self.secret, self.generation)]
@@ -402,7 +412,7 @@ class Trust:
             each.verifies_ownership_proof(member, fingerprint, signature) for each in accepted
         )
 
-    def _find_issuing_trust(self, certificate: bytes, ahead: int) -> "Trust | None":
+    def _find_issuing_trust(self, certificate: bytes, ahead: int) -> "TrustedAuthorities | None":
         shown = parse_certificate(certificate)
         if shown is None:
             return None
@@ -410,9 +420,17 @@ class Trust:
             generation = (
                 _find_issuer_generation(shown, secret.key, first, ahead) if secret else None
             )
-            if secret and generation and Authority.of(secret, generation).has_issued(shown):
+            if (
+                secret
+                and generation
+                and ClusterCertificateAuthority.derive_from_cluster_key(
+                    secret, generation
+                ).has_issued(shown)
+            ):
                 following = self.next_secret if secret == self.secret else None
-                return Trust(secret=secret, generation=generation, next_secret=following)
+                return TrustedAuthorities(
+                    secret=secret, generation=generation, next_secret=following
+                )
         return None
 
 
@@ -423,31 +441,35 @@ class FormerAuthority:
     """
 
     certificate: bytes
-    successor: bytes
-    ends_clients: bool = False
+    successor_certificate: bytes
+    refuses_client_certificates: bool = False
     """Whether this authority's client certificates are refused, even if it is the latest former
     CA.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Lineage:
+class AuthorityLineage:
     """The current certificate authority, and `former` ones that clients may trust, latest first."""
 
-    trust: Trust
+    trust: TrustedAuthorities
     former: tuple[FormerAuthority, ...] = ()
 
     def chain(self) -> str:
         """Return the certificate chain (PEM) that links the current CA to each former CA."""
-        return "".join(ssl.DER_cert_to_PEM_cert(each.successor) for each in self.former)
+        return "".join(ssl.DER_cert_to_PEM_cert(each.successor_certificate) for each in self.former)
 
     def client_authorities_pem(self) -> str:
         """Return the authorities (PEM) whose client certificates are accepted.
 
         They include the latest former authority, so that one change of key locks nobody out.
         """
-        before = (each.certificate for each in self.former[:1] if not each.ends_clients)
-        return self.trust.accepted() + "".join(map(ssl.DER_cert_to_PEM_cert, before))
+        before = (
+            each.certificate for each in self.former[:1] if not each.refuses_client_certificates
+        )
+        return self.trust.accepted_authorities_pem() + "".join(
+            map(ssl.DER_cert_to_PEM_cert, before)
+        )
 
 
 def is_pinned_ca_or_successor(
@@ -462,7 +484,7 @@ def is_pinned_ca_or_successor(
             return True
         try:
             signer = x509.load_der_x509_certificate(each.certificate)
-            successor = x509.load_der_x509_certificate(each.successor)
+            successor = x509.load_der_x509_certificate(each.successor_certificate)
             successor.verify_directly_issued_by(signer)
             # Check that the successor is a CA certificate. The same key also signs members'
             # certificates, so the signature alone proves nothing.
@@ -493,12 +515,17 @@ def trusted_authorities_pem(secret: ClusterSecret, generation: int) -> str:
 def all_generations_pem(secret: ClusterSecret) -> str:
     """Return the CA certificates (PEM) of all generations, for a caller who only knows the key."""
     generations = range(1, CA_GENERATIONS_MAX + 1)
-    return "".join(Authority.of(secret, each).certificate() for each in generations)
+    return "".join(
+        ClusterCertificateAuthority.derive_from_cluster_key(secret, each).certificate()
+        for each in generations
+    )
 
 
-def _accepted_generations(secret: ClusterSecret, generation: int) -> Iterator[Authority]:
+def _accepted_generations(
+    secret: ClusterSecret, generation: int
+) -> Iterator[ClusterCertificateAuthority]:
     for each in range(generation, generation + TRUSTED_FUTURE_GENERATIONS + 1):
-        yield Authority.of(secret, each)
+        yield ClusterCertificateAuthority.derive_from_cluster_key(secret, each)
 
 
 def public_key_fingerprint(key: object) -> str:

@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from kingbus.errors import KingbusError
 from kingbus.syscalls import create_memory_file
 
-Name: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
+X509NameTuple: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
 
 FILE_BYTES_MAX: Final = 1 << 20
 """The largest certificate file that is read. The bundle of all public CAs is a quarter of this."""
@@ -72,7 +72,7 @@ class CertificatePair:
         """The SHA-256 of the certificate."""
         return self.chain[0].fingerprint(hashes.SHA256()) if self.chain else b""
 
-    def outdated(self, now: datetime) -> str:
+    def validity_problem(self, now: datetime) -> str:
         """Return why the certificate is not valid at `now`, or an empty string if it is valid."""
         if not self.chain:
             return ""
@@ -117,19 +117,19 @@ class CertificatePair:
 class RevocationList:
     """A revocation list: serial numbers, and the `issuer` in the form of `getpeercert`."""
 
-    issuer: Name
+    issuer: X509NameTuple
     serials: frozenset[int]
     expires: datetime | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Authorities:
+class CaCertificateBundle:
     """The CA certificates of a file, with which peers or clients are verified, and their CRLs."""
 
     path: Path
     chain: tuple[x509.Certificate, ...]
     text: bytes = field(repr=False)
-    lists: tuple[RevocationList, ...] = ()
+    revocation_lists: tuple[RevocationList, ...] = ()
 
     @property
     def pem(self) -> str:
@@ -142,7 +142,7 @@ class Authorities:
         """Whether at least one of the certificates belongs to a CA, not to a server or a client."""
         return not self.chain or any(map(_is_ca_certificate, self.chain))
 
-    def refusal(self, pair: CertificatePair) -> str:
+    def verification_problem(self, pair: CertificatePair) -> str:
         """Return why a client with these CAs would refuse `pair`, or "" if it would accept it.
 
         A handshake in memory decides, because a chain can be wrong in many ways. Raises OSError.
@@ -172,9 +172,9 @@ class Authorities:
         if self.can_sign:
             set_chain_rules(context)
 
-    def outdated(self, now: datetime) -> str:
+    def validity_problem(self, now: datetime) -> str:
         """Return a message if all CA certificates or a revocation list have expired, or else ""."""
-        for each in self.lists:
+        for each in self.revocation_lists:
             if each.expires is not None and now > each.expires:
                 return (
                     f"{self.path} has a revocation list that expired "
@@ -228,7 +228,7 @@ def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
     return f"is for {shown}, not for {host}"
 
 
-def read_authorities(path: Path) -> Authorities:
+def read_authorities(path: Path) -> CaCertificateBundle:
     """Read the authorities in a file. Does not check dates. Raises CertificateError."""
     text = _read_pem_file(path, "ca")
     if not _has_certificate(text):
@@ -245,16 +245,16 @@ def read_authorities(path: Path) -> Authorities:
             # part is damaged.
             _parse_revocation_list(path, each)
         raise CertificateError("ca", f"{path} cannot be used: {_openssl_reason(error)}") from None
-    return Authorities(path=path, chain=_parse_certificates(text), text=text)
+    return CaCertificateBundle(path=path, chain=_parse_certificates(text), text=text)
 
 
-def read_authorities_of_clients(path: Path) -> Authorities:
+def read_authorities_of_clients(path: Path) -> CaCertificateBundle:
     """Read a CA file like `read_authorities`, and also its revocation lists for clients."""
     found = read_authorities(path)
     lists = [
         _load_signed_crl(path, each, found.chain) for each in _PEM_CRL_PATTERN.findall(found.text)
     ]
-    return replace(found, lists=tuple(lists))
+    return replace(found, revocation_lists=tuple(lists))
 
 
 def set_chain_rules(context: ssl.SSLContext) -> None:
@@ -383,7 +383,7 @@ def _is_crl_signed_by(found: x509.CertificateRevocationList, by: x509.Certificat
         return False
 
 
-def _subject_as_getpeercert(authority: x509.Certificate) -> Name:
+def _subject_as_getpeercert(authority: x509.Certificate) -> X509NameTuple:
     """Return a CA certificate's subject in the form that `getpeercert` uses."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.public_bytes(serialization.Encoding.DER))

@@ -28,7 +28,7 @@ class CertificateState:
     its new files, cannot be used.
     """
 
-    use: str
+    certificate_purpose: str
     """The certificate's purpose: `admin`, `peer`, `server` or `source`."""
     file: str = ""
     expires: datetime | None = None

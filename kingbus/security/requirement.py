@@ -102,7 +102,7 @@ def _escape_name_value(value: str) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Requirement:
+class AccountTlsRequirement:
     """An account's REQUIRE clause.
 
     `kind` is the `ssl_type` of `mysql.user`: ANY for REQUIRE SSL, X509 for REQUIRE X509, and
@@ -115,7 +115,7 @@ class Requirement:
     cipher: str = ""
 
     @classmethod
-    def stored(cls, record: TlsRequirement) -> "Requirement":
+    def stored(cls, record: TlsRequirement) -> "AccountTlsRequirement":
         """Build the requirement from its protobuf form in the log."""
         return cls(
             kind=record.kind,
@@ -172,5 +172,5 @@ def quote_sql_string(text: str) -> str:
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-NONE: Final = Requirement()
+REQUIRE_NONE: Final = AccountTlsRequirement()
 """The requirement of an account with REQUIRE NONE."""

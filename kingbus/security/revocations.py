@@ -29,16 +29,16 @@ class Revocations:
 
     `serial_prefixes` maps a revoked common name to the serial number prefix of its newer, valid
     certificates. `times` maps the name to the Unix time of the revocation, and is used only for
-    names without a prefix, which were revoked while a node ran kingbus 0.2.0. `lists` holds the
-    CRLs of other authorities.
+    names without a prefix, which were revoked while a node ran kingbus 0.2.0. `revocation_lists`
+    holds the CRLs of other authorities.
     """
 
     times: Mapping[str, int] = field(default_factory=dict)
     serial_prefixes: Mapping[str, int] = field(default_factory=dict)
-    lists: tuple[RevocationList, ...] = ()
+    revocation_lists: tuple[RevocationList, ...] = ()
 
     @classmethod
-    def of(cls, announced: ClusterKey | None) -> Self:
+    def from_key_announcement(cls, announced: ClusterKey | None) -> Self:
         """Build the list of revoked client certificates from `announced`, the Raft log's record of
         the cluster key, in which revocations are stored too.
         """
@@ -60,9 +60,9 @@ class Revocations:
 
     def with_revocation_lists(self, lists: Iterable[RevocationList]) -> Self:
         """Return a copy of these revocations with the revocation lists of other authorities."""
-        return replace(self, lists=tuple(lists))
+        return replace(self, revocation_lists=tuple(lists))
 
-    def include(self, client: ConnectionTls) -> bool:
+    def is_certificate_revoked(self, client: ConnectionTls) -> bool:
         """Return whether a client's certificate is revoked."""
         if not client.is_verified:
             return False
@@ -70,7 +70,7 @@ class Revocations:
             return True
         return any(
             client.serial in each.serials and format_x509_name(each.issuer) == client.issuer
-            for each in self.lists
+            for each in self.revocation_lists
         )
 
     def _precedes_revocation(self, client: ConnectionTls) -> bool:

@@ -60,7 +60,7 @@ class KeyFormatError(SecretError):
     """A key file whose content is not a key."""
 
 
-class KeyNotKeptError(KingbusError):
+class ClusterKeyWriteError(KingbusError):
     """The cluster key cannot be written, e.g. to a full disk. Nothing was changed."""
 
 
@@ -100,22 +100,22 @@ class Secret:
 class ClusterSecret:
     """The encryption key of a cluster. `key_id` identifies the key without revealing it.
 
-    `others` are former keys and perhaps the next key. They are only used to decrypt.
+    `decrypt_only_keys` are former keys and perhaps the next key. They are only used to decrypt.
     """
 
     key_id: str
     key: bytes = field(repr=False)
-    others: tuple[ClusterSecret, ...] = field(default=(), repr=False, compare=False)
+    decrypt_only_keys: tuple[ClusterSecret, ...] = field(default=(), repr=False, compare=False)
 
     @classmethod
-    def of(cls, key: bytes) -> Self:
+    def from_key_bytes(cls, key: bytes) -> Self:
         """Build the secret for a key of exactly 32 bytes. Raises SecretError for another length."""
         if len(key) != KEY_BYTES:
             raise SecretError(f"a key has {KEY_BYTES} bytes, this one has {len(key)}")
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
 
     @classmethod
-    def received(cls, keys: bytes) -> ClusterSecret:
+    def from_peer_reply(cls, keys: bytes) -> ClusterSecret:
         """Parse the cluster keys that another node has sent: the current 32-byte key, followed by
         the keys that are kept only for decryption. Raises SecretError if a key has the wrong
         length.
@@ -123,17 +123,19 @@ class ClusterSecret:
         first, *others = [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)] or [
             b""
         ]
-        return replace(cls.of(first), others=tuple(map(cls.of, others)))
+        return replace(
+            cls.from_key_bytes(first), decrypt_only_keys=tuple(map(cls.from_key_bytes, others))
+        )
 
     @classmethod
     def generate(cls) -> Self:
         """Generate a new random key."""
-        return cls.of(random_source.token_bytes(KEY_BYTES))
+        return cls.from_key_bytes(random_source.token_bytes(KEY_BYTES))
 
     @classmethod
     def load(cls, path: Path, what: str = "cluster key") -> Self:
         """Read a key file: 64 hexadecimal digits, as written by `store` and `openssl rand -hex 32`.
-        Further lines are `others`.
+        Further lines are `decrypt_only_keys`.
 
         Raises SecretError, naming the file, if it is missing, malformed or readable by others.
         """
@@ -157,7 +159,9 @@ class ClusterSecret:
                 hint="make one with: openssl rand -hex 32",
             ) from None
         try:
-            return replace(cls.of(first), others=tuple(map(cls.of, others)))
+            return replace(
+                cls.from_key_bytes(first), decrypt_only_keys=tuple(map(cls.from_key_bytes, others))
+            )
         except SecretError as error:
             raise KeyFormatError(f"{what} file {path}: {error}") from None
 
@@ -166,13 +170,13 @@ class ClusterSecret:
         """The ids of the current cluster key, and of the other keys that are kept for
         decryption.
         """
-        return [each.key_id for each in (self, *self.others)]
+        return [each.key_id for each in (self, *self.decrypt_only_keys)]
 
-    def chosen(self, key_id: str) -> ClusterSecret | None:
+    def with_current_key(self, key_id: str) -> ClusterSecret | None:
         """Return this secret with `key_id` as the current key, or None if that key is unknown."""
         if key_id == self.key_id:
             return self
-        found = next((each for each in self.others if each.key_id == key_id), None)
+        found = next((each for each in self.decrypt_only_keys if each.key_id == key_id), None)
         return self.with_successor(found) if found is not None else None
 
     def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
@@ -180,27 +184,30 @@ class ClusterSecret:
         same.
         """
         return replace(
-            self, others=(replace(key, others=()), *self.others)[: KEYS_PER_FILE_MAX - 1]
+            self,
+            decrypt_only_keys=(replace(key, decrypt_only_keys=()), *self.decrypt_only_keys)[
+                : KEYS_PER_FILE_MAX - 1
+            ],
         )
 
     def with_successor(self, key: ClusterSecret) -> ClusterSecret:
         """Return a secret with `key` as the current key, and all keys of this secret as
-        `others`.
+        `decrypt_only_keys`.
         """
-        known = (replace(self, others=()), *self.others)
+        known = (replace(self, decrypt_only_keys=()), *self.decrypt_only_keys)
         others = tuple(each for each in known if each.key_id != key.key_id)
-        return replace(key, others=others[: KEYS_PER_FILE_MAX - 1])
+        return replace(key, decrypt_only_keys=others[: KEYS_PER_FILE_MAX - 1])
 
     def store(self, path: Path) -> None:
         """Write the key and its others to `path`, mode 0600, atomically and synced.
 
-        Raises KeyNotKeptError.
+        Raises ClusterKeyWriteError.
         """
-        text = "".join(f"{each.key.hex()}\n" for each in (self, *self.others))
+        text = "".join(f"{each.key.hex()}\n" for each in (self, *self.decrypt_only_keys))
         try:
             replace_file(path, text.encode("ascii"), mode=0o600)
         except OSError as error:
-            raise KeyNotKeptError(
+            raise ClusterKeyWriteError(
                 f"the cluster key cannot be kept in {path}: {error.strerror}"
             ) from error
 
@@ -220,11 +227,15 @@ class ClusterSecret:
         return command_pb2.Sealed(key_id=self.key_id, nonce=nonce, ciphertext=ciphertext)
 
     def open(self, sealed: command_pb2.Sealed, purpose: str) -> str:
-        """Decrypt a sealed text with this key or one of the `others`. Raises WrongKeyError."""
+        """Decrypt a sealed text with this key or one of the `decrypt_only_keys`. Raises
+        WrongKeyError.
+        """
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-        other = next((each for each in self.others if each.key_id == sealed.key_id), None)
+        other = next(
+            (each for each in self.decrypt_only_keys if each.key_id == sealed.key_id), None
+        )
         if other is not None:
             return other.open(sealed, purpose)
         if sealed.key_id != self.key_id:
@@ -272,10 +283,10 @@ class ClusterSecret:
         This node must have that key already, or the record must contain it, encrypted with a known
         key. Otherwise raises WrongKeyError.
         """
-        found = self.chosen(announced.key_id)
+        found = self.with_current_key(announced.key_id)
         if found is None and announced.HasField("handed"):
             key = bytes.fromhex(self.open(announced.handed, _NEXT_KEY_PURPOSE))
-            found = self.with_successor(self.of(key))
+            found = self.with_successor(self.from_key_bytes(key))
         if found is None:
             raise WrongKeyError(
                 f"the cluster has key {announced.key_id}, this node has {', '.join(self.key_ids)}"

@@ -18,7 +18,7 @@ import pymysql.cursors
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import pymysql_error_text
@@ -28,7 +28,7 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
-from kingbus.servers.privileges import UNRESTRICTED, Grants, PrivilegeNeeds
+from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants, PrivilegeNeeds
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.servers.session_settings import set_up_session
 from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
@@ -90,7 +90,7 @@ def open_mysql_connection(
     the policy. Raises SourceRefusedError for a server that demands the password itself but may not
     have it; see `clear_login`, which also explains `is_trusted`.
     """
-    tls = policy.tls
+    tls = policy.tls_options
     place: dict[str, Any] = (
         {"unix_socket": str(address)}
         if isinstance(address, Path)
@@ -201,7 +201,7 @@ class Client:
             cursor.execute(query, tuple(arguments) or None)
             return list(cursor.fetchall())
 
-    def change(self, statement: str) -> tuple[int, int]:
+    def execute_change(self, statement: str) -> tuple[int, int]:
         """Run a statement, and return the numbers of its changed rows and of its warnings."""
         connection = self._ensure_connected(0.0)
         with self._close_if_lost(), connection.cursor() as cursor:
@@ -214,7 +214,7 @@ class Client:
         with contextlib.suppress(OSError, AttributeError):
             cast("Any", self._connection)._sock.shutdown(socket.SHUT_RDWR)  # noqa: SLF001
 
-    def perform(self, statements: Iterable[str], *, seconds: float = 0.0) -> None:
+    def execute_statements(self, statements: Iterable[str], *, seconds: float = 0.0) -> None:
         for statement in statements:
             self.ask(statement, seconds=seconds)
 
@@ -224,15 +224,18 @@ class Client:
         """
         if self._dialect is None or self._connection is None:
             version = self.rows("SELECT VERSION()", seconds=self._login_seconds)[0][0]
-            self._dialect = Dialect.of_server(str(version))
+            self._dialect = Dialect.from_version_string(str(version))
         return self._dialect
 
     def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
         """Read the status of all replication channels. The list is empty only if the server is no
         replica.
         """
-        rows = self.ask(self.dialect().status, seconds=seconds)
-        return [self._add_parallel_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
+        rows = self.ask(self.dialect().replica_status_statement, seconds=seconds)
+        return [
+            self._add_parallel_worker_error(ReplicaStatus.from_status_row(row), seconds)
+            for row in rows
+        ]
 
     def grants(self) -> Grants:
         """Read the logged-in user's privileges with SHOW GRANTS."""
@@ -242,10 +245,10 @@ class Client:
         except ServerRefusedError as error:
             if error.code != _SKIP_GRANT_TABLES_ERROR_CODE:
                 raise
-            return UNRESTRICTED
+            return ALL_PRIVILEGES_GRANTS
         return Grants(lines=lines, account=str(self.rows("SELECT CURRENT_USER()")[0][0]))
 
-    def require(
+    def require_privileges(
         self,
         needs: PrivilegeNeeds,
         *,
@@ -257,7 +260,7 @@ class Client:
         has the GRANT statements that fix it.
         """
         guard = self.rows("SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
-        self.grants().check(
+        self.grants().require_privileges(
             needs,
             self.dialect(),
             address=self.address,
@@ -282,7 +285,7 @@ class Client:
             # otherwise refuses the dump.
             connection.query("SET @master_binlog_checksum='NONE', @source_binlog_checksum='NONE'")
             if is_mariadb:
-                state = f"@slave_connect_state = '{Position.of(skipped)}'"
+                state = f"@slave_connect_state = '{MariadbGtidPosition.from_gtid_set(skipped)}'"
                 connection.query(f"SET @mariadb_slave_capability = 4, {state}")
                 command = by_position(
                     "", FIRST_EVENT_POSITION, server_id=0, flags=DumpFlag.NON_BLOCK

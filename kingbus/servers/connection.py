@@ -30,9 +30,9 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.problems import Problem
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import (
+    ReplicationImpossibleError,
     SourceDownError,
     SourcePrivilegeError,
-    SourceUnfitError,
     SourceUnreachableError,
 )
 from kingbus.servers.questions import SPARE_WAIT_TIMEOUT_SECONDS, SourceQueries
@@ -137,12 +137,12 @@ class SourceConnection:
         of the address's own port; see `extra_port`.
 
         Raises SourceUnreachableError, SourceRefusedError with the source's own text, and
-        SourceUnfitError for unusable TLS files.
+        ReplicationImpossibleError for unusable TLS files.
         """
         try:
             target = Address.parse(address)
         except ValueError as error:
-            raise SourceUnfitError(f"source address {address!r} {error}") from None
+            raise ReplicationImpossibleError(f"source address {address!r} {error}") from None
         target = Address(host=target.host, port=port) if port else target
         is_encrypted = tls.mode != "disabled"
         options: dict[str, Any] = {
@@ -228,7 +228,9 @@ class SourceConnection:
         source.
         """
         used = self._parts._sock  # noqa: SLF001
-        return isinstance(used.plain if isinstance(used, CompressedSocket) else used, SSLSocket)
+        return isinstance(
+            used.underlying_socket if isinstance(used, CompressedSocket) else used, SSLSocket
+        )
 
     async def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
         """Read the source's current gtid_executed, gtid_purged and gtid_owned."""
@@ -236,19 +238,19 @@ class SourceConnection:
 
     async def introduce(self, *, replica_uuid: str) -> None:
         """Send this replica's uuid to the source, on a connection that only registers."""
-        await self._run(lambda: self._questions.introduce(replica_uuid))
+        await self._run(lambda: self._questions.announce_replica_uuid(replica_uuid))
 
     async def settings(self) -> SourceSettings:
         """Read the source's settings that can change while it is connected."""
-        return await self._run(self._questions.settings)
+        return await self._run(self._questions.query_source_settings)
 
     async def is_read_only(self) -> bool:
         return await self._run(self._questions.is_read_only)
 
-    async def started(self) -> int:
-        return await self._run(self._questions.started)
+    async def query_start_time(self) -> int:
+        return await self._run(self._questions.query_start_time)
 
-    async def read(self, ask: Callable[[ServerQueries], _T]) -> _T:
+    async def run_queries_in_thread(self, ask: Callable[[ServerQueries], _T]) -> _T:
         """Run a function with blocking queries on this connection, in a thread."""
         return await self._run(lambda: ask(self._questions))
 
@@ -264,12 +266,12 @@ class SourceConnection:
         """
         return await self._run(self._questions.extra_port)
 
-    async def lockout(self) -> Problem | None:
+    async def find_login_lockout_problem(self) -> Problem | None:
         """Return a health problem if the relay's account could not log in once the source has
         reached `max_connections`, because it may not use the connection that is reserved for
         administrators.
         """
-        return await self._run(self._questions.lockout)
+        return await self._run(self._questions.find_login_lockout_problem)
 
     async def prepare_as_spare(self) -> SpareAccount:
         """Prepare this connection to be kept open as a spare, for a time when the source accepts no
@@ -294,15 +296,15 @@ class SourceConnection:
 
     async def pulse(self) -> SourcePoll:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
-        return await self._run(self._questions.pulse)
+        return await self._run(self._questions.poll_commit_state)
 
     async def replication(self, files: Sequence[str]) -> ReplicationState:
         """Find out whether the server replicates. `files` are binlog file names of its possible
         sources.
         """
-        return await self._run(lambda: self._questions.replication(files))
+        return await self._run(lambda: self._questions.read_replication_state(files))
 
-    async def survey(self) -> SourceSurvey:
+    async def survey_source_settings(self) -> SourceSurvey:
         """Read the source's binlog, durability and semi-sync settings and its replicas, for the
         report of `kingbus source check`.
         """
@@ -319,11 +321,11 @@ class SourceConnection:
         """Return whether the source's binary log reaches at least this file and position."""
         return await self._run(lambda: self._questions.reaches_position(file, position))
 
-    async def begins_empty(self) -> bool:
+    async def is_oldest_binlog_empty(self) -> bool:
         """Return whether the source's oldest binlog files have no transactions, so that a dump by
         GTID set would skip them.
         """
-        return await self._run(self._questions.begins_empty)
+        return await self._run(self._questions.is_oldest_binlog_empty)
 
     async def request_semi_sync(self) -> str:
         """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
@@ -374,7 +376,7 @@ class SourceConnection:
         return await self._run(self._questions.server_uuid)
 
     @property
-    def greeting(self) -> tuple[int, str]:
+    def thread_id_and_version(self) -> tuple[int, str]:
         """The connection's id at the source, and the source's version."""
         return self._parts.server_thread_id[0], self._parts.server_version
 

@@ -8,11 +8,11 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
 from kingbus.texts import quote_sql_string
 
-HOST: Final = "<host>"
-USER: Final = "<user>"
-PASSWORD: Final = "<password>"
+HOST_PLACEHOLDER: Final = "<host>"
+USER_PLACEHOLDER: Final = "<user>"
+PASSWORD_PLACEHOLDER: Final = "<password>"
 """The placeholder for a password in a statement that is printed for the operator to complete.
-`HOST` and `USER` are used in the same way.
+`HOST_PLACEHOLDER` and `USER_PLACEHOLDER` are used in the same way.
 """
 
 _CHANGE_SOURCE_SINCE_VERSION: Final = (8, 0, 23)
@@ -34,7 +34,7 @@ class Dialect:
     version: tuple[int, ...]
 
     @classmethod
-    def of(cls, flavor: str, version: str) -> "Dialect":
+    def from_flavor_and_version(cls, flavor: str, version: str) -> "Dialect":
         """Create the dialect for a flavor and a version string such as `8.4.6-log`."""
         return cls(
             flavor=flavor or MYSQL,
@@ -42,9 +42,9 @@ class Dialect:
         )
 
     @classmethod
-    def of_server(cls, version: str) -> "Dialect":
+    def from_version_string(cls, version: str) -> "Dialect":
         """Create the dialect from a server's version string alone, which also shows the flavor."""
-        return cls.of(parse_server_version(version).flavor, version)
+        return cls.from_flavor_and_version(parse_server_version(version).flavor, version)
 
     @property
     def is_mariadb(self) -> bool:
@@ -158,8 +158,8 @@ class Dialect:
         return f"{verb} {quoted(name)}{statement.removeprefix(verb)}"
 
     def statement_for_channel(self, verb: str, name: str, rest: str = "") -> str:
-        """Build a statement for one channel from a verb such as `stop` and a `rest` such as
-        `IO_THREAD`.
+        """Build a statement for one channel from a verb such as `stop_replica_statement` and a
+        `rest` such as `IO_THREAD`.
         """
         if self.is_mariadb:
             return f"{verb} {quoted(name)} {rest}".rstrip()
@@ -172,13 +172,15 @@ class Dialect:
         return [
             # On MySQL stop only the SQL thread, because CHANGE REPLICATION SOURCE deletes the relay
             # log if both replication threads are stopped.
-            self.statement_for_channel(self.stop, name, "" if self.is_mariadb else "SQL_THREAD"),
+            self.statement_for_channel(
+                self.stop_replica_statement, name, "" if self.is_mariadb else "SQL_THREAD"
+            ),
             self.statement_for_channel(verb, name, f"TO {word}_DELAY = 0"),
             self.statement_for_channel(self.start, name),
         ]
 
     @property
-    def workers(self) -> str:
+    def parallel_workers_variable(self) -> str:
         """The variable with the number of transactions that are applied in parallel."""
         if self.is_mariadb:
             return "slave_parallel_threads"
@@ -193,7 +195,7 @@ class Dialect:
         return not self.is_mariadb and self.version >= _REPLICA_VARIABLES_SINCE_VERSION
 
     @property
-    def net_timeout(self) -> str:
+    def net_timeout_variable(self) -> str:
         """The variable with the seconds after which a silent source counts as lost."""
         return "replica_net_timeout" if self.has_source_variables else "slave_net_timeout"
 
@@ -202,11 +204,11 @@ class Dialect:
         return f"START {self._replica_keyword}"
 
     @property
-    def stop(self) -> str:
+    def stop_replica_statement(self) -> str:
         return f"STOP {self._replica_keyword}"
 
     @property
-    def reset(self) -> str:
+    def reset_replica_statement(self) -> str:
         """The statement that deletes the relay log.
 
         The server then requests again the transactions that it had received but not applied.
@@ -214,25 +216,25 @@ class Dialect:
         return f"RESET {self._replica_keyword}"
 
     @property
-    def detach(self) -> str:
+    def reset_replica_all_statement(self) -> str:
         """The statement that removes the server's replication configuration."""
         return f"RESET {self._replica_keyword} ALL"
 
     @property
-    def forget(self) -> str:
+    def reset_binary_logs_statement(self) -> str:
         """The statement that deletes the binary log and the executed GTIDs."""
         is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS_SINCE_VERSION
         return "RESET BINARY LOGS AND GTIDS" if is_new else "RESET MASTER"
 
     @property
-    def status(self) -> str:
+    def replica_status_statement(self) -> str:
         """The statement that shows the replica status, for all channels."""
         return (
             "SHOW ALL SLAVES STATUS" if self.is_mariadb else f"SHOW {self._replica_keyword} STATUS"
         )
 
     @property
-    def log_status(self) -> str:
+    def binlog_status_statement(self) -> str:
         """The statement that shows the end of the binary log, and its filters."""
         is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS_SINCE_VERSION
         return "SHOW BINARY LOG STATUS" if is_new else "SHOW MASTER STATUS"

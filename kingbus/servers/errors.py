@@ -89,9 +89,9 @@ class SourcePrivilegeError(SourceRefusedError):
     problem = "source-privilege"
 
 
-class SourceUnfitError(KingbusError):
+class ReplicationImpossibleError(KingbusError):
     """The configuration of the relay or of the source makes replication impossible."""
 
 
-class MissingTransactionsError(SourceUnfitError):
+class MissingTransactionsError(ReplicationImpossibleError):
     """The source or the relay lacks transactions that the other has."""

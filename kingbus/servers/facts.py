@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.servers import json_form
 from kingbus.servers.dialect import Dialect
@@ -27,7 +27,7 @@ applications write.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class DatabaseServerFacts:
     """The observed state of a database server at one moment.
 
     `uuid` is the server's identity, as `identity_of` gives it. `guards` holds the read-only
@@ -110,30 +110,38 @@ class Facts:
         """
         tells = self.dialect.is_mariadb or self.dialect.can_persist
         return self.semi_sync is not None and (
-            not tells or self.semi_sync.variable("enabled") in self.set_by_hand
+            not tells or self.semi_sync.variable_name_for("enabled") in self.set_by_hand
         )
 
-    def require(self, needs: PrivilegeNeeds, *, error: type[KingbusError] = KingbusError) -> None:
+    def require_privileges(
+        self, needs: PrivilegeNeeds, *, error: type[KingbusError] = KingbusError
+    ) -> None:
         """Raise `error` if the user lacks one of these privileges."""
         is_sealed = "super_read_only" in self.guards
-        self.grants.check(
+        self.grants.require_privileges(
             needs, self.dialect, address=self.address, error=error, is_super_read_only=is_sealed
         )
 
-    def lacks(self, gtids: GtidSet) -> GtidSet:
+    def missing_gtids(self, gtids: GtidSet) -> GtidSet:
         """Return the part of `gtids` that the server has not executed.
 
         On MariaDB only the last GTID of each domain is compared.
         """
         if not self.dialect.is_mariadb:
             return gtids.subtract(self.executed)
-        return GtidSet.parse(str(Position.of(gtids).domains_ahead_of(Position.of(self.executed))))
+        return GtidSet.parse(
+            str(
+                MariadbGtidPosition.from_gtid_set(gtids).domains_ahead_of(
+                    MariadbGtidPosition.from_gtid_set(self.executed)
+                )
+            )
+        )
 
     def to_json(self) -> dict[str, Any]:
-        return dict(json_form.encoded(self))
+        return dict(json_form.to_json_value(self))
 
     @classmethod
-    def from_json(cls, data: Mapping[str, Any]) -> "Facts":
+    def from_json(cls, data: Mapping[str, Any]) -> "DatabaseServerFacts":
         """Read the result of `to_json`, ignoring unknown fields. Raises ValueError."""
-        facts: Facts = json_form.dataclass_from_json(cls, data)
+        facts: DatabaseServerFacts = json_form.dataclass_from_json(cls, data)
         return facts

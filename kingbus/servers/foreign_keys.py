@@ -27,8 +27,8 @@ HIDDEN_FOREIGN_KEY_RULE: Final = "(hidden from this user)"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForeignKey:
-    """A foreign key, by which the child table's `columns` refer to the parent table's `referenced`
-    columns.
+    """A foreign key, by which the child table's `columns` refer to the parent table's
+    `referenced_columns` columns.
 
     Column names are in lower case, and the parent table need not exist. A rule is CASCADE, SET NULL
     or HIDDEN, or "" if it changes no rows.
@@ -38,7 +38,7 @@ class ForeignKey:
     child: Table
     columns: tuple[str, ...]
     parent: Table
-    referenced: tuple[str, ...]
+    referenced_columns: tuple[str, ...]
     on_update: str
     on_delete: str
 
@@ -77,7 +77,7 @@ def parse_foreign_keys(
                 child=Table(schema, table),
                 columns=columns,
                 parent=Table(*parent),
-                referenced=referenced,
+                referenced_columns=referenced,
                 on_update=on_update,
                 on_delete=on_delete,
             )

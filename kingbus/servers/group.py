@@ -13,7 +13,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
 GROUP_MEMBERS_KEY: Final = "replication_group"
-GROUP_FOUND_BY_KEY: Final = "replication_group_found_by"
+GROUP_DISCOVERY_ADDRESS_KEY: Final = "replication_group_found_by"
 """The key under which the relay stores the source address that was configured when it discovered
 the replication group. The group's members may know that server by another address.
 """
@@ -36,11 +36,11 @@ class ReplicationGroup:
     """Why the queried member no longer receives the group's transactions, or "" if it takes
     part.
     """
-    is_left: bool = False
+    is_stopped_and_read_only: bool = False
     """Whether Group Replication is stopped on the member and the member is read-only. It will
     either rejoin or is not a source.
     """
-    is_outside: bool = False
+    is_writable_outside_group: bool = False
     """Whether Group Replication is configured but not running on a writable member. The other
     members never get its writes.
     """
@@ -74,7 +74,9 @@ def parse_replication_group(
     found = [row for row in rows if row[3] != "OFFLINE"]
     if not found:
         return ReplicationGroup(
-            members=(), is_left=read_only, is_outside=bool(name) and not read_only
+            members=(),
+            is_stopped_and_read_only=read_only,
+            is_writable_outside_group=bool(name) and not read_only,
         )
     problem = ""
     own = [state for uuid, _, _, state in found if uuid.lower() == server_uuid.lower()]
@@ -115,9 +117,9 @@ def reason_to_leave_member(
     # even if it runs outside the group.
     others = len(members) - is_present
     if others > 0:
-        if group.is_outside:
+        if group.is_writable_outside_group:
             return OUTSIDE_GROUP_REASON
-        if group.is_left:
+        if group.is_stopped_and_read_only:
             return (
                 "it has left its replication group and no longer receives the group's transactions"
             )
@@ -136,8 +138,8 @@ def add_group_to_variables(
     `known` is the stored group, which is kept if the member has stopped or gives no group
     information. `found_by` is the first candidate's address, which is recorded for a new group.
     """
-    if group is None or group.is_left:
-        kept = {GROUP_MEMBERS_KEY, GROUP_FOUND_BY_KEY} & set(known)
+    if group is None or group.is_stopped_and_read_only:
+        kept = {GROUP_MEMBERS_KEY, GROUP_DISCOVERY_ADDRESS_KEY} & set(known)
         return {**variables, **{name: known[name] for name in kept}}
     if not group.members:
         return dict(variables)
@@ -148,7 +150,7 @@ def add_group_to_variables(
     return {
         **variables,
         GROUP_MEMBERS_KEY: text,
-        GROUP_FOUND_BY_KEY: known.get(GROUP_FOUND_BY_KEY) or found_by,
+        GROUP_DISCOVERY_ADDRESS_KEY: known.get(GROUP_DISCOVERY_ADDRESS_KEY) or found_by,
     }
 
 
@@ -169,9 +171,11 @@ def stored_replication_group(
     """
     if source is None or GROUP_MEMBERS_KEY not in source.variables:
         return {}
-    known = {name: source.variables[name] for name in (GROUP_MEMBERS_KEY, GROUP_FOUND_BY_KEY)}
+    known = {
+        name: source.variables[name] for name in (GROUP_MEMBERS_KEY, GROUP_DISCOVERY_ADDRESS_KEY)
+    }
     is_of_it = config.addresses[0] in {
-        known[GROUP_FOUND_BY_KEY],
+        known[GROUP_DISCOVERY_ADDRESS_KEY],
         *known[GROUP_MEMBERS_KEY].split(","),
     }
     return known if is_of_it else {}

@@ -10,13 +10,13 @@ from typing import Any, get_args, get_origin
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
 
-def encoded(value: object) -> Any:
+def to_json_value(value: object) -> Any:
     if isinstance(value, GtidSet):
         return str(value)
     if is_dataclass(value):
-        return {each.name: encoded(getattr(value, each.name)) for each in fields(value)}
+        return {each.name: to_json_value(getattr(value, each.name)) for each in fields(value)}
     if isinstance(value, (tuple, list, frozenset)):
-        return [encoded(each) for each in value]
+        return [to_json_value(each) for each in value]
     return value
 
 

@@ -37,7 +37,7 @@ def find_backup_lock(server: Client, dialect: Dialect) -> str:
         probe = f"SET STATEMENT lock_wait_timeout = 1 FOR SELECT {_READ_LOCK_PROBE_SQL}"
         is_locked = _run_and_get_error_code(server, probe) == _ER_LOCK_WAIT_TIMEOUT
         return "FLUSH TABLES WITH READ LOCK or BACKUP STAGE" if is_locked else ""
-    stop = f"{dialect.stop} {_BACKUP_LOCK_PROBE_SQL}"
+    stop = f"{dialect.stop_replica_statement} {_BACKUP_LOCK_PROBE_SQL}"
     if dialect.version >= (8,) and _run_and_get_error_code(server, stop) == _BACKUP_LOCK_ERROR_CODE:
         return "LOCK INSTANCE FOR BACKUP"
     server.ask("SET @lock_wait = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1")

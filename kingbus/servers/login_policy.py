@@ -42,32 +42,32 @@ class LoginPolicy:
     """
 
     tls_mode: str = "preferred"
-    ca: Path | None = None
+    ca_file: Path | None = None
     check_address: Callable[[str], None] = lambda _address: None
 
     @property
-    def tls(self) -> TlsOptions:
-        return TlsOptions(mode=self.tls_mode, ca=str(self.ca or ""))
+    def tls_options(self) -> TlsOptions:
+        return TlsOptions(mode=self.tls_mode, ca=str(self.ca_file or ""))
 
     @property
     def requires_tls(self) -> bool:
         return self.tls_mode != "preferred"
 
-    def options(self) -> list[str]:
+    def tls_command_line_options(self) -> list[str]:
         """Return the `--target-tls` and `--target-tls-ca` arguments that express this policy, so
         that a command suggested to the operator uses the same TLS settings.
         """
         words = ["--target-tls", self.tls_mode] if self.requires_tls else []
-        return [*words, "--target-tls-ca", str(self.ca)] if self.ca else words
+        return [*words, "--target-tls-ca", str(self.ca_file)] if self.ca_file else words
 
     def context(self) -> ssl.SSLContext:
         """Build the TLS context for one login at a database server. The CA file is read on every
         call, so that a long-running process such as `kingbus guard` notices a replaced file.
         """
-        context = create_bare_tls_context(self.tls)
-        if self.ca is not None:
+        context = create_bare_tls_context(self.tls_options)
+        if self.ca_file is not None:
             try:
-                read_authorities(self.ca).load_into(context)
+                read_authorities(self.ca_file).load_into(context)
             except CertificateError as error:
                 message = f"no certificate can be verified: {error}"
                 raise CertificateRefusedError(message, hint=_TARGET_TLS_HINT) from None

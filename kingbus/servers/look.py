@@ -1,5 +1,5 @@
 """Reads a MySQL or MariaDB server's current state, such as its GTID sets, read-only and semi-sync
-settings and replica status, into a `Facts` object. The server is not changed.
+settings and replica status, into a `DatabaseServerFacts` object. The server is not changed.
 
 Some statements hang while a commit waits for a semi-sync acknowledgement; the module `questions`
 lists them.
@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.servers import locks, sighting
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
+from kingbus.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
 from kingbus.servers.privileges import (
     BINLOG_STATUS_PRIVILEGES,
     GROUP_MEMBERS_PRIVILEGES,
@@ -34,11 +34,11 @@ _DUMP_LOAD_SESSIONS_QUERY: Final = (
 """The query that finds sessions which are loading a dump, by a user variable that mysqldump sets in
 its first lines.
 """
-_UNFINISHED_LOAD_JOIN: Final = (
+_UNIQUE_CHECKS_OFF_JOIN_SQL: Final = (
     "JOIN performance_schema.variables_by_thread AS now ON now.thread_id = own.thread_id"
     " AND now.variable_name = 'unique_checks' AND now.variable_value = 'OFF'"
 )
-_ACTIVE_SESSION_JOIN: Final = (
+_RECENTLY_ACTIVE_SESSION_JOIN_SQL: Final = (
     "JOIN performance_schema.threads AS now ON now.thread_id = own.thread_id"
     " AND (processlist_command <> 'Sleep' OR processlist_time < 300)"
 )
@@ -52,7 +52,7 @@ _SERVER_STATE_VARIABLES: Final = (
 )
 
 
-def look(server: Server, *, is_brief: bool = False) -> Facts:
+def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
     """Read a database server's GTID sets, read-only and semi-sync settings, and replica status.
     This call blocks, and raises ServerLostError and ServerRefusedError.
 
@@ -61,7 +61,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     """
     values = server.variables(_SERVER_STATE_VARIABLES)
     version, server_id = values["version"], int(values["server_id"])
-    dialect = Dialect.of_server(version)
+    dialect = Dialect.from_version_string(version)
     if server.known_grants is None and not is_brief:
         server.known_grants = server.grants()
     grants = server.known_grants or Grants()
@@ -85,13 +85,13 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     is_stuck = semi_sync is not None and semi_sync.waiting
     sees_filters = grants.satisfies_needs(BINLOG_STATUS_PRIVILEGES, dialect)
     if server.known_filters is None and sees_filters and not is_stuck:
-        server.known_filters = binlog_filters(server.ask(dialect.log_status))
+        server.known_filters = binlog_filters(server.ask(dialect.binlog_status_statement))
     may_be_member = bool(values.get("group_replication_group_name")) and not is_brief
     executed, purged = _read_executed_and_purged(server, dialect)
     links = tuple(server.replica_status()) if sees_links else ()
     is_standby = bool(links or values["read_only"] != "OFF") and not (is_brief or is_stuck)
     is_loading = not (is_brief or is_stuck) and _is_loading_dump(server)
-    return Facts(
+    return DatabaseServerFacts(
         address=server.address,
         dialect=dialect,
         uuid=derive_server_identity(values.get("server_uuid", ""), server_id),
@@ -120,7 +120,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         ),
         grants=grants,
         version=version,
-        started=server.started(),
+        started=server.query_start_time(),
         skips=sighting.list_applier_skip_settings(values),
         lax_flushing=sighting.list_non_durable_settings(values),
         backup_lock=locks.find_backup_lock(server, dialect) if is_standby else "",
@@ -130,7 +130,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         set_by_hand=frozenset()
         if is_brief
         else _variables_set_at_runtime(server, dialect, semi_sync),
-        is_full=server.is_full(),
+        is_full=server.has_reached_max_connections(),
     )
 
 
@@ -144,8 +144,8 @@ def _is_loading_dump(server: Server) -> bool:
         return False
     return bool(
         server.run_first_accepted_statement(
-            _DUMP_LOAD_SESSIONS_QUERY.format(_UNFINISHED_LOAD_JOIN),
-            _DUMP_LOAD_SESSIONS_QUERY.format(_ACTIVE_SESSION_JOIN),
+            _DUMP_LOAD_SESSIONS_QUERY.format(_UNIQUE_CHECKS_OFF_JOIN_SQL),
+            _DUMP_LOAD_SESSIONS_QUERY.format(_RECENTLY_ACTIVE_SESSION_JOIN_SQL),
         )
     )
 
@@ -158,20 +158,24 @@ def _read_executed_and_purged(server: Server, dialect: Dialect) -> tuple[GtidSet
     applied, logged, state = server.rows(
         "SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_pos, @@GLOBAL.gtid_binlog_state"
     )[0]
-    executed = GtidSet.parse(str(Position.parse(f"{applied},{logged}")))
+    executed = GtidSet.parse(str(MariadbGtidPosition.parse(f"{applied},{logged}")))
     return executed, executed.subtract(GtidSet.parse(state))
 
 
 def _variables_set_at_runtime(
     server: Server, dialect: Dialect, semi_sync: SemiSync | None
 ) -> frozenset[str]:
-    switch = semi_sync.variable("enabled") if semi_sync else ""
+    switch = semi_sync.variable_name_for("enabled") if semi_sync else ""
     if dialect.is_mariadb:
         rows = "information_schema.system_variables WHERE global_value_origin = 'SQL'"
     elif dialect.can_persist:
         rows = "performance_schema.variables_info WHERE variable_source = 'DYNAMIC'"
     else:
-        marker = server.rows(f"SELECT @@GLOBAL.{semi_sync.marker}")[0][0] if semi_sync else 0
+        marker = (
+            server.rows(f"SELECT @@GLOBAL.{semi_sync.trace_level_variable_name}")[0][0]
+            if semi_sync
+            else 0
+        )
         return frozenset([switch] if int(marker) & DISABLED_BY_OPERATOR_BIT else [])
     query = f"SELECT LOWER(variable_name) FROM {rows}"  # noqa: S608
     return frozenset(name for (name,) in server.rows(query)) & {*READ_ONLY_VARIABLES, switch}
@@ -189,13 +193,15 @@ def _config_enables_semi_sync(
 ) -> bool:
     if semi_sync is None:
         return False
-    enabled = semi_sync.variable("enabled")
-    if enabled in persisted or semi_sync.marker in _persisted_semi_sync_variables(
-        semi_sync, persisted
+    enabled = semi_sync.variable_name_for("enabled")
+    if (
+        enabled in persisted
+        or semi_sync.trace_level_variable_name
+        in _persisted_semi_sync_variables(semi_sync, persisted)
     ):
         return (
             persisted.get(enabled) == "OFF"
-            or persisted.get(semi_sync.marker) == DEFAULT_TRACE_LEVEL
+            or persisted.get(semi_sync.trace_level_variable_name) == DEFAULT_TRACE_LEVEL
         )
     query = (
         "SELECT 1 FROM performance_schema.variables_info WHERE variable_name = %s"
@@ -213,7 +219,7 @@ def _is_replication_group_member(server: Server) -> bool:
         rows = server.ask(f"SELECT member_state AS state FROM {_GROUP_MEMBERS_TABLE}")  # noqa: S608
     except ServerRefusedError as error:
         if error.is_access_denied:
-            server.require(GROUP_MEMBERS_PRIVILEGES)
+            server.require_privileges(GROUP_MEMBERS_PRIVILEGES)
         raise
     return any(row["state"] in {"ONLINE", "RECOVERING"} for row in rows)
 
@@ -223,5 +229,11 @@ def _persisted_semi_sync_variables(
 ) -> frozenset[str]:
     if semi_sync is None:
         return frozenset()
-    marker = [semi_sync.marker] if persisted.get(semi_sync.marker) == DEFAULT_TRACE_LEVEL else []
-    return frozenset(persisted.keys() & {*map(semi_sync.variable, semi_sync.settings), *marker})
+    marker = (
+        [semi_sync.trace_level_variable_name]
+        if persisted.get(semi_sync.trace_level_variable_name) == DEFAULT_TRACE_LEVEL
+        else []
+    )
+    return frozenset(
+        persisted.keys() & {*map(semi_sync.variable_name_for, semi_sync.settings), *marker}
+    )

@@ -83,7 +83,7 @@ class PrivilegeNeed:
     on: Table | None = GLOBAL_PRIVILEGE_LEVEL
     on_schemas: bool = False
 
-    def names(self, dialect: Dialect) -> list[str]:
+    def privilege_names_for(self, dialect: Dialect) -> list[str]:
         """Return the names of the required privileges for the server's flavor and version. For
         example, SYSTEM_VARIABLES_ADMIN becomes SUPER on MySQL 5.7.
         """
@@ -94,7 +94,7 @@ class PrivilegeNeed:
             )
         )
 
-    def places(self, tables: Collection[Table]) -> list[Table]:
+    def privilege_levels(self, tables: Collection[Table]) -> list[Table]:
         if self.on is not None:
             return [self.on]
         return [Table(table.schema, "") if self.on_schemas else table for table in tables]
@@ -147,7 +147,7 @@ SET_VARIABLES_PRIVILEGE: Final = PrivilegeNeed(
     # MariaDB also needs SUPER, in order to set `tx_read_only`.
     mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),
 )
-PROMOTE: Final[PrivilegeNeeds] = (
+PROMOTION_PRIVILEGES: Final[PrivilegeNeeds] = (
     *SEE_REPLICATION,
     *REPLICATION_ADMIN_PRIVILEGES,
     SET_VARIABLES_PRIVILEGE,
@@ -178,7 +178,7 @@ class Grants:
     lines: Sequence[str] = ()
     account: str = ""
 
-    def allow(self, privilege: str, place: Table = GLOBAL_PRIVILEGE_LEVEL) -> bool:
+    def has_privilege(self, privilege: str, place: Table = GLOBAL_PRIVILEGE_LEVEL) -> bool:
         """Return whether exactly this privilege, or ALL, is granted on the whole table, schema or
         `*.*`.
 
@@ -212,7 +212,7 @@ class Grants:
     def satisfies_needs(self, needs: PrivilegeNeeds, dialect: Dialect) -> bool:
         return not any(self._missing_privileges(needs, dialect, ()))
 
-    def check(
+    def require_privileges(
         self,
         needs: PrivilegeNeeds,
         dialect: Dialect,
@@ -229,7 +229,7 @@ class Grants:
         lacked = list(self._missing_privileges(needs, dialect, tables))
         if not lacked:
             return
-        statements = self.granting(
+        statements = self.build_missing_grant_statements(
             needs,
             dialect,
             tables=tables,
@@ -243,7 +243,7 @@ class Grants:
             f"{'; '.join(statements)}",
         )
 
-    def granting(
+    def build_missing_grant_statements(
         self,
         needs: PrivilegeNeeds,
         dialect: Dialect,
@@ -275,15 +275,17 @@ class Grants:
     def _missing_privileges(
         self, needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table]
     ) -> Iterator[tuple[PrivilegeNeed, str, Table]]:
-        implied = _privileges_implied_by_super(dialect) if self.allow("SUPER") else frozenset()
+        implied = (
+            _privileges_implied_by_super(dialect) if self.has_privilege("SUPER") else frozenset()
+        )
         for need in needs:
-            for place in need.places(tables):
-                for name in need.names(dialect):
-                    if name not in implied and not self.allow(name, place):
+            for place in need.privilege_levels(tables):
+                for name in need.privilege_names_for(dialect):
+                    if name not in implied and not self.has_privilege(name, place):
                         yield need, name, place
 
 
-UNRESTRICTED: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO anybody",))
+ALL_PRIVILEGES_GRANTS: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO anybody",))
 
 
 def format_grant_clauses(
@@ -295,8 +297,8 @@ def format_grant_clauses(
     return _format_grants_by_level(
         (name, place)
         for need in needs
-        for place in need.places(tables)
-        for name in need.names(dialect)
+        for place in need.privilege_levels(tables)
+        for name in need.privilege_names_for(dialect)
     )
 
 

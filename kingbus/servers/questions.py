@@ -26,7 +26,7 @@ import pymysql.cursors
 from pymysql.connections import Connection
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, Position, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition, make_domain_server_key
 from kingbus.binlog.mariadb_order import format_out_of_order_domains, parse_gtid_binlog_state
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
@@ -38,7 +38,10 @@ from kingbus.servers.group import ReplicationGroup, parse_replication_group
 from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES, VARIABLE_CHARS_MAX, ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.reserved_connection import lockout, thread_pool_lockout_problem
+from kingbus.servers.reserved_connection import (
+    max_connections_lockout_problem,
+    thread_pool_lockout_problem,
+)
 from kingbus.servers.server_info import (
     ReplicationState,
     SourceInfo,
@@ -124,7 +127,7 @@ class SourceQueries(ServerQueries):
         """The server's version. The greeting may be a proxy's, with a version of its own."""
         # Cache the version by hand, because in Python 3.11 all instances share the lock of a
         # `cached_property`. A frozen server would then block the connections to all other servers.
-        self._version = self._version or self._value("SELECT VERSION()")
+        self._version = self._version or self._query_single_value("SELECT VERSION()")
         return self._version.removeprefix(_MARIADB_VERSION_PREFIX)
 
     @property
@@ -136,8 +139,8 @@ class SourceQueries(ServerQueries):
         binlog dump, as a real replica does before it registers.
         """
         period = int(heartbeat_seconds * 1_000_000_000)
-        clock = int(self._value("SELECT UNIX_TIMESTAMP()"))
-        server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
+        clock = int(self._query_single_value("SELECT UNIX_TIMESTAMP()"))
+        server_id = int(self._query_single_value("SELECT @@GLOBAL.SERVER_ID"))
         # Set each user variable under its `master` and its `source` name, because older servers
         # know only the first. Setting an unknown user variable is harmless.
         self.rows(f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}")
@@ -145,27 +148,27 @@ class SourceQueries(ServerQueries):
             "SET @master_binlog_checksum = @@global.binlog_checksum, "
             "@source_binlog_checksum = @@global.binlog_checksum"
         )
-        checksum = self._value("SELECT @source_binlog_checksum")
+        checksum = self._query_single_value("SELECT @source_binlog_checksum")
         is_mariadb = self._flavor == MARIADB
         if is_mariadb:
             self.rows(f"SET @mariadb_slave_capability = {_MARIADB_SLAVE_CAPABILITY_GTID}")
             # Report GTID mode as ON, because MariaDB has no such setting and always writes GTIDs.
             gtid_mode, server_uuid = "ON", derive_server_identity("", server_id)
         else:
-            gtid_mode = self._value("SELECT @@GLOBAL.GTID_MODE", unknown="OFF")
-            server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="")
+            gtid_mode = self._query_single_value("SELECT @@GLOBAL.GTID_MODE", unknown="OFF")
+            server_uuid = self._query_single_value("SELECT @@GLOBAL.SERVER_UUID", unknown="")
             if server_uuid:
                 # Raise ValueError for a malformed uuid here, before it is compared with the uuids
                 # in GTIDs.
                 UUID(server_uuid)
-            self.introduce(replica_uuid)
-        has_binlog = self._value("SELECT @@GLOBAL.LOG_BIN") in {"1", "ON"}
-        binlog_size = self._value("SELECT @@GLOBAL.MAX_BINLOG_SIZE", unknown="0")
-        read_only = self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
+            self.announce_replica_uuid(replica_uuid)
+        has_binlog = self._query_single_value("SELECT @@GLOBAL.LOG_BIN") in {"1", "ON"}
+        binlog_size = self._query_single_value("SELECT @@GLOBAL.MAX_BINLOG_SIZE", unknown="0")
+        read_only = self._query_single_value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
         executed, purged, owned = GtidSet(), GtidSet(), GtidSet()
         if gtid_mode.upper() == "ON" and not is_mariadb:
             executed, purged, owned = self.gtid_sets()
-        settings = self.settings()
+        settings = self.query_source_settings()
         info = SourceInfo(
             address=self._address,
             version=self.version,
@@ -176,7 +179,7 @@ class SourceQueries(ServerQueries):
             gtid_executed=executed,
             gtid_purged=purged,
             gtid_owned=owned,
-            place=self._place(),
+            host_port_and_datadir=self._read_host_port_and_datadir(),
             group_name="" if is_mariadb else self._group_name().lower(),
             checksum=checksum.upper(),
             clock=clock,
@@ -185,7 +188,7 @@ class SourceQueries(ServerQueries):
             variables=settings.variables,
             unlogged=settings.unlogged,
             group=settings.group,
-            keeps_seconds=settings.keeps_seconds,
+            binlog_retention_seconds=settings.binlog_retention_seconds,
             has_semi_sync=settings.has_semi_sync,
             semi_sync=settings.semi_sync,
         )
@@ -200,12 +203,12 @@ class SourceQueries(ServerQueries):
         """
         self._is_spare = True
         self.rows(f"SET SESSION wait_timeout = {SPARE_WAIT_TIMEOUT_SECONDS}")
-        user, _, host = self._value("SELECT CURRENT_USER()").rpartition("@")
-        limit = self._value("SELECT @@SESSION.MAX_USER_CONNECTIONS", unknown="0")
+        user, _, host = self._query_single_value("SELECT CURRENT_USER()").rpartition("@")
+        limit = self._query_single_value("SELECT @@SESSION.MAX_USER_CONNECTIONS", unknown="0")
         return SpareAccount(
             name=f"{quote_sql_string(user)}@{quote_sql_string(host)}",
             connections_max=max(0, int(limit)),
-            needs_role=not self._try_deactivate_roles(),
+            needs_role_to_replicate=not self._try_deactivate_roles(),
         )
 
     def _try_deactivate_roles(self) -> bool:
@@ -215,7 +218,7 @@ class SourceQueries(ServerQueries):
         version, roles = parse_server_version(self.version), "NONE"
         if version.is_mysql_at_least(8):
             with _ignore_optional_sql_errors():
-                roles = self._value("SELECT CURRENT_ROLE()")
+                roles = self._query_single_value("SELECT CURRENT_ROLE()")
         if roles == "NONE":
             return True
         self.rows("SET ROLE NONE")
@@ -240,8 +243,10 @@ class SourceQueries(ServerQueries):
         whose limit is 0.
         """
         try:
-            count = self.named("STATUS LIKE 'Threads_connected'").get("threads_connected", "")
-            limit = self._value("SELECT @@GLOBAL.MAX_CONNECTIONS")
+            count = self.show_global_values("STATUS LIKE 'Threads_connected'").get(
+                "threads_connected", ""
+            )
+            limit = self._query_single_value("SELECT @@GLOBAL.MAX_CONNECTIONS")
         except SourceRefusedError:
             return False
         return count.isdecimal() and 0 < int(limit) < int(count)
@@ -256,7 +261,7 @@ class SourceQueries(ServerQueries):
 
     def _read_thread_pool_ports(self) -> tuple[int, int] | None:
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
-        if not Dialect.of_server(self.version).is_mariadb:
+        if not Dialect.from_version_string(self.version).is_mariadb:
             return None
         # Tolerate a refusal of this query, because the source may be another relay or a proxy.
         query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
@@ -265,7 +270,7 @@ class SourceQueries(ServerQueries):
                 return int(row["port"]), int(row["extra"])
         return None
 
-    def lockout(self) -> Problem | None:
+    def find_login_lockout_problem(self) -> Problem | None:
         """Return a health problem if the relay's account could not log in once the source has
         reached `max_connections` or has filled its thread pool. Return None if it could, or if that
         is unknown.
@@ -275,8 +280,10 @@ class SourceQueries(ServerQueries):
             return None
         # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
-        grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
-        found = lockout(self._address, grants, Dialect.of_server(self.version))
+        grants = Grants(lines=lines, account=self._query_single_value("SELECT CURRENT_USER()"))
+        found = max_connections_lockout_problem(
+            self._address, grants, Dialect.from_version_string(self.version)
+        )
         if found is None and self._read_thread_pool_ports() and not self.extra_port():
             return thread_pool_lockout_problem(self._address)
         return found
@@ -302,21 +309,21 @@ class SourceQueries(ServerQueries):
         This needs no privilege, and does not change the session.
         """
         if self._flavor != MARIADB:
-            return self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
-        server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
-        galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
+            return self._query_single_value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
+        server_id = int(self._query_single_value("SELECT @@GLOBAL.SERVER_ID"))
+        galera = self._query_single_value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
         return (
-            derive_galera_identity(server_id, self._place())
+            derive_galera_identity(server_id, self._read_host_port_and_datadir())
             if galera
             else derive_server_identity("", server_id)
         )
 
-    def _place(self) -> str:
-        found = self._variables(("hostname", "port", "datadir"))
+    def _read_host_port_and_datadir(self) -> str:
+        found = self._read_global_variables(("hostname", "port", "datadir"))
         return " ".join(found[name] for name in sorted(found))
 
-    def _galera_problem(self) -> str:
-        status = self.named("STATUS LIKE 'wsrep%'")
+    def _describe_galera_sync_problem(self) -> str:
+        status = self.show_global_values("STATUS LIKE 'wsrep%'")
         if status.get("wsrep_cluster_status") != "Primary":
             return "the server is not in the primary component of its Galera cluster"
         if status.get("wsrep_ready") != "ON":
@@ -326,7 +333,7 @@ class SourceQueries(ServerQueries):
             )
         return ""
 
-    def _variables(self, names: Sequence[str]) -> dict[str, str]:
+    def _read_global_variables(self, names: Sequence[str]) -> dict[str, str]:
         """Read those of these global variables that the server has, in the format of SHOW
         VARIABLES.
         """
@@ -348,28 +355,35 @@ class SourceQueries(ServerQueries):
             for name, value in zip(known, row, strict=True)
         }
         for name in _SEMI_SYNC_ENABLED_VARIABLES:
-            if name in names and (value := self._value(f"SELECT @@GLOBAL.{name}", unknown="")):
+            if name in names and (
+                value := self._query_single_value(f"SELECT @@GLOBAL.{name}", unknown="")
+            ):
                 found[name] = _to_show_variables_format(value, like="ON")
         return dict(sorted(found.items()))
 
     def is_read_only(self) -> bool:
         return (
-            self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE_READ_ONLY_VALUES
+            self._query_single_value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
+            not in _WRITABLE_READ_ONLY_VALUES
         )
 
-    def pulse(self) -> SourcePoll:
+    def poll_commit_state(self) -> SourcePoll:
         """Poll whether the server accepts writes, and whether its commits wait for replicas."""
         read_only = self.is_read_only()
         if self._flavor != MARIADB:
-            logging = parse_gtid_owned(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
+            logging = parse_gtid_owned(
+                self._query_single_value("SELECT @@GLOBAL.GTID_OWNED", unknown="")
+            )
         else:
             logging = GtidSet()
-            position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS", unknown=""))
+            position = MariadbGtidPosition.parse(
+                self._query_single_value("SELECT @@GLOBAL.GTID_BINLOG_POS", unknown="")
+            )
             for domain, (server, last) in position.last.items():
                 logging.add(make_domain_server_key(domain, server), "", last, last)
         return SourcePoll(read_only=read_only, semi_sync=self.semi_sync(), logging=logging)
 
-    def replication(self, files: Sequence[str]) -> ReplicationState:
+    def read_replication_state(self, files: Sequence[str]) -> ReplicationState:
         """Return whether this server is itself replicating from another server.
 
         `files` are binlog file names of the servers that it might replicate from. They are used to
@@ -378,7 +392,7 @@ class SourceQueries(ServerQueries):
         channels = self._replica_status()
         if channels is None:
             return self._infer_replication_state(files)
-        if not all(ReplicaStatus.of(row).is_stopped for row in channels):
+        if not all(ReplicaStatus.from_status_row(row).is_stopped for row in channels):
             return "running"
         return "stopped" if channels else "none"
 
@@ -397,9 +411,11 @@ class SourceQueries(ServerQueries):
         given base name.
         """
         if self._flavor == MARIADB:
-            count = self.named("STATUS LIKE 'Slaves_running'").get("slaves_running", "0")
+            count = self.show_global_values("STATUS LIKE 'Slaves_running'").get(
+                "slaves_running", "0"
+            )
             return "unseen" if count == "0" else "running"
-        own = self._value("SELECT IFNULL(@@GLOBAL.LOG_BIN_BASENAME, '')", unknown="")
+        own = self._query_single_value("SELECT IFNULL(@@GLOBAL.LOG_BIN_BASENAME, '')", unknown="")
         for base in {*(each.rpartition(".")[0] for each in files), own.rpartition("/")[2]} - {""}:
             first = self._connection.escape(f"{base}.000001")
             # Give MASTER_POS_WAIT a whole second, because older servers may round a fractional
@@ -414,13 +430,13 @@ class SourceQueries(ServerQueries):
                         return "configured"
         return "unseen"
 
-    def introduce(self, replica_uuid: str) -> None:
+    def announce_replica_uuid(self, replica_uuid: str) -> None:
         """Set the user variables `@slave_uuid` and `@replica_uuid`, by which a MySQL source
         identifies the replica on this connection.
         """
         self.rows(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
 
-    def settings(self) -> SourceSettings:
+    def query_source_settings(self) -> SourceSettings:
         """Read the source's settings that can change while it is connected."""
         variables = (
             *SOURCE_VARIABLES,
@@ -429,7 +445,7 @@ class SourceQueries(ServerQueries):
             *expiry.BINLOG_RETENTION_VARIABLES,
             *_SEMI_SYNC_ENABLED_VARIABLES,
         )
-        values = self._variables(variables)
+        values = self._read_global_variables(variables)
         logs = {name: values.pop(name) for name in LOG_REPLICA_UPDATES_NAMES if name in values}
         is_off = "OFF" in logs.values()
         gtid_mode = values.pop("gtid_mode", "OFF").upper()
@@ -437,19 +453,21 @@ class SourceQueries(ServerQueries):
             name: values.pop(name) for name in expiry.BINLOG_RETENTION_VARIABLES if name in values
         }
         if expiry.is_rds(of_expiry) and not self._is_spare:
-            self._hours = self.rds_hours()
+            self._hours = self.query_rds_retention_hours()
         semi_sync = [values.pop(name) for name in _SEMI_SYNC_ENABLED_VARIABLES if name in values]
         return SourceSettings(
             gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
             variables=values,
-            unlogged=next(iter(logs)) if is_off and self._is_replica() else "",
-            group=self._group() if self._flavor != MARIADB else None,
-            keeps_seconds=expiry.binlog_retention_seconds(self.version, of_expiry, self._hours),
+            unlogged=next(iter(logs)) if is_off and self._is_also_replica() else "",
+            group=self._query_replication_group() if self._flavor != MARIADB else None,
+            binlog_retention_seconds=expiry.binlog_retention_seconds(
+                self.version, of_expiry, self._hours
+            ),
             has_semi_sync=bool(semi_sync),
             semi_sync="OFF" not in semi_sync,
         )
 
-    def rds_hours(self) -> str | None:
+    def query_rds_retention_hours(self) -> str | None:
         """Read the binlog retention of Amazon RDS in hours, or return None if the user may not see
         it.
         """
@@ -458,7 +476,7 @@ class SourceQueries(ServerQueries):
         except (SourceRefusedError, SourceBusyError):
             return None
 
-    def _group(self) -> ReplicationGroup | None:
+    def _query_replication_group(self) -> ReplicationGroup | None:
         """Read the state of the replication group, or return None if it is hidden from the user or
         times out.
         """
@@ -473,8 +491,11 @@ class SourceQueries(ServerQueries):
         members = [
             (str(uuid), str(host), int(port or 0), str(state)) for uuid, host, port, state in rows
         ]
-        server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID")
-        read_only = self._value("SELECT @@GLOBAL.SUPER_READ_ONLY", unknown="0") in {"1", "ON"}
+        server_uuid = self._query_single_value("SELECT @@GLOBAL.SERVER_UUID")
+        read_only = self._query_single_value("SELECT @@GLOBAL.SUPER_READ_ONLY", unknown="0") in {
+            "1",
+            "ON",
+        }
         return parse_replication_group(
             members, server_uuid, read_only=read_only, name=name, primaries=primaries
         )
@@ -485,7 +506,9 @@ class SourceQueries(ServerQueries):
         return self.rows(f"SELECT {hint}{columns} FROM {table}{where}")  # noqa: S608
 
     def _group_name(self) -> str:
-        return self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
+        return self._query_single_value(
+            "SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown=""
+        )
 
     def _read_group_primary_ids(self) -> set[str]:
         """Read the ids of the group's primaries, in lower case."""
@@ -499,7 +522,7 @@ class SourceQueries(ServerQueries):
             rows = self.rows("SHOW GLOBAL STATUS LIKE 'group_replication_primary_member'")
         return {str(row[-1]).lower() for row in rows} - {"", "undefined"}
 
-    def _is_replica(self) -> bool:
+    def _is_also_replica(self) -> bool:
         """Return whether the server is also a replica.
 
         The replica status is used if the user may see it. Otherwise the server counts as a replica
@@ -509,27 +532,29 @@ class SourceQueries(ServerQueries):
         if channels is not None:
             return bool(channels)
         if self._flavor == MARIADB:
-            applied = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_SLAVE_POS"))
+            applied = GtidSet.parse(self._query_single_value("SELECT @@GLOBAL.GTID_SLAVE_POS"))
             return bool(applied.subtract(self.gtid_sets()[0]))
-        own = GtidSet.parse(f"{self._value('SELECT @@GLOBAL.SERVER_UUID')}:1")
-        executed = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_EXECUTED", unknown=""))
+        own = GtidSet.parse(f"{self._query_single_value('SELECT @@GLOBAL.SERVER_UUID')}:1")
+        executed = GtidSet.parse(
+            self._query_single_value("SELECT @@GLOBAL.GTID_EXECUTED", unknown="")
+        )
         return bool(set(executed.uuids()) - set(own.uuids()))
 
     def _add_mariadb_details(self, info: SourceInfo) -> SourceInfo:
         """Add MariaDB's positions, and its state in a Galera cluster."""
-        if self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}:
+        if self._query_single_value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}:
             uuid, problem = (
-                derive_galera_identity(info.server_id, info.place),
-                self._galera_problem(),
+                derive_galera_identity(info.server_id, info.host_port_and_datadir),
+                self._describe_galera_sync_problem(),
             )
             info = replace(info, server_uuid=uuid, is_galera=True, galera_problem=problem)
-        applied = self._value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
+        applied = self._query_single_value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
         if info.has_binlog:
             executed, purged, position = self._read_mariadb_gtid_sets()
             info = replace(info, gtid_executed=executed, gtid_purged=purged, position=position)
-        return replace(info, applied=Position.parse(applied))
+        return replace(info, applied=MariadbGtidPosition.parse(applied))
 
-    def _read_mariadb_gtid_sets(self) -> tuple[GtidSet, GtidSet, Position]:
+    def _read_mariadb_gtid_sets(self) -> tuple[GtidSet, GtidSet, MariadbGtidPosition]:
         """Read MariaDB's logged GTID set, its purged GTID set, and the position at which its binary
         log ends.
         """
@@ -538,15 +563,17 @@ class SourceQueries(ServerQueries):
         # purged set exceed the executed set.
         oldest = self.rows("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
         text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
-        state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
+        state = self._query_single_value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
         executed, position = GtidSet.parse(state), parse_gtid_binlog_state(state)
         if format_out_of_order_domains(executed, position):
             # The last GTID listed for each domain in `gtid_binlog_state` is normally the newest. If
             # the order looks wrong, read `gtid_binlog_pos` instead: the source may be an older
             # kingbus relay, which lists the GTIDs in another order.
-            position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS"))
+            position = MariadbGtidPosition.parse(
+                self._query_single_value("SELECT @@GLOBAL.GTID_BINLOG_POS")
+            )
             executed.update(GtidSet.parse(str(position)))
-        return executed, GtidSet.parse(str(Position.parse(text))), position
+        return executed, GtidSet.parse(str(MariadbGtidPosition.parse(text))), position
 
     def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
         """Read gtid_executed, gtid_purged and gtid_owned."""
@@ -554,9 +581,13 @@ class SourceQueries(ServerQueries):
             return *self._read_mariadb_gtid_sets()[:2], GtidSet()
         # Query gtid_owned before gtid_executed, so that a transaction which commits in between is
         # in at least one of the sets.
-        owned = parse_gtid_owned(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
-        purged = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_PURGED"))
-        return GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_EXECUTED")), purged, owned
+        owned = parse_gtid_owned(self._query_single_value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))
+        purged = GtidSet.parse(self._query_single_value("SELECT @@GLOBAL.GTID_PURGED"))
+        return (
+            GtidSet.parse(self._query_single_value("SELECT @@GLOBAL.GTID_EXECUTED")),
+            purged,
+            owned,
+        )
 
     def rows(self, query: str) -> list[tuple[Any, ...]]:
         return self._fetch(query, pymysql.cursors.Cursor)
@@ -572,7 +603,7 @@ class SourceQueries(ServerQueries):
         except pymysql.err.MySQLError as error:
             raise translate_pymysql_error(self._address, error) from error
 
-    def _value(self, statement: str, *, unknown: str | None = None) -> str:
+    def _query_single_value(self, statement: str, *, unknown: str | None = None) -> str:
         """Run a statement and return its only value as text. Return `unknown` if the variable does
         not exist.
         """
@@ -631,7 +662,7 @@ class SourceQueries(ServerQueries):
             return ""
         return str(rows[0][0]) if rows else ""
 
-    def begins_empty(self) -> bool:
+    def is_oldest_binlog_empty(self) -> bool:
         """Return whether the source's oldest binlog file has no transactions, and the first
         transaction in a later file has a GTID.
 
@@ -665,7 +696,9 @@ class SourceQueries(ServerQueries):
         # Try the variable names of both the new and the old semi-sync plugin, because each plugin
         # knows only its own.
         for name in ("source", "master"):
-            if self._value(f"SELECT @@GLOBAL.RPL_SEMI_SYNC_{name.upper()}_ENABLED", unknown=""):
+            if self._query_single_value(
+                f"SELECT @@GLOBAL.RPL_SEMI_SYNC_{name.upper()}_ENABLED", unknown=""
+            ):
                 self.rows("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
                 return name
         return ""

@@ -38,7 +38,7 @@ class ServerQueries(ABC):
                 continue
         return None
 
-    def named(self, what: str) -> dict[str, str]:
+    def show_global_values(self, what: str) -> dict[str, str]:
         """Run SHOW GLOBAL for variables or status values. The names are in lower case."""
         rows = self.rows(f"SHOW GLOBAL {what}")
         return {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
@@ -46,23 +46,23 @@ class ServerQueries(ABC):
     def variables(self, names: Iterable[str]) -> dict[str, str]:
         """Read those of these global variables that the server has."""
         listed = ", ".join(f"'{name}'" for name in names)
-        return self.named(f"VARIABLES WHERE Variable_name IN ({listed})")
+        return self.show_global_values(f"VARIABLES WHERE Variable_name IN ({listed})")
 
     def semi_sync(self) -> SemiSync | None:
         """Read the settings and the state of semi-sync, or return None if the plugin is not
         installed.
         """
-        variables = self.named(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'")
-        status = self.named(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'") if variables else {}
+        variables = self.show_global_values(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'")
+        status = self.show_global_values(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'") if variables else {}
         return parse_semi_sync_state(variables, status)
 
-    def started(self) -> int:
+    def query_start_time(self) -> int:
         """Return the Unix time at which the server started, by its own clock, or 0 if it reports no
         uptime.
         """
         for _ in range(_UPTIME_READ_ATTEMPTS):
             now = self.rows("SELECT UNIX_TIMESTAMP()")
-            uptime = self.named("STATUS LIKE 'Uptime'").get("uptime")
+            uptime = self.show_global_values("STATUS LIKE 'Uptime'").get("uptime")
             # Accept the uptime only if the server's clock still shows the same second, so that the
             # computed start time is exact.
             if self.rows("SELECT UNIX_TIMESTAMP()") == now:

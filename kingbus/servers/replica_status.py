@@ -100,7 +100,7 @@ class ReplicaStatus:
     """
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
+    def from_status_row(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
         """Parse a row of SHOW REPLICA STATUS or SHOW SLAVE STATUS, with the column names of any
         version.
         """

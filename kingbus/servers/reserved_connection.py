@@ -31,7 +31,7 @@ def reserved_connection_privilege(dialect: Dialect) -> str:
     """
     if not dialect.is_mariadb and dialect.version >= (8, 0, 14):
         return "SERVICE_CONNECTION_ADMIN"
-    return _CONNECTION_ADMIN.names(dialect)[0]
+    return _CONNECTION_ADMIN.privilege_names_for(dialect)[0]
 
 
 def may_use_reserved_connection(grants: Grants, dialect: Dialect) -> bool:
@@ -43,7 +43,7 @@ def may_use_reserved_connection(grants: Grants, dialect: Dialect) -> bool:
         # privileges cannot be relied on for a login beyond `max_connections`. In SHOW GRANTS, a
         # role's lines have no `@host`.
         grants = replace(grants, lines=[line for line in grants.lines if "@" in line])
-    return grants.allow(reserved_connection_privilege(dialect)) or grants.satisfies_needs(
+    return grants.has_privilege(reserved_connection_privilege(dialect)) or grants.satisfies_needs(
         (_CONNECTION_ADMIN,), dialect
     )
 
@@ -76,7 +76,9 @@ def reserved_connection_grants(account: str, dialect: Dialect) -> list[str]:
     return [*creating, grant] if is_grant_safe_for_replicas(dialect) else [grant]
 
 
-def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
+def max_connections_lockout_problem(
+    address: str, grants: Grants, dialect: Dialect
+) -> Problem | None:
     """Return a health problem if the relay's account could not log in once the source has reached
     `max_connections`, and otherwise None.
     """

@@ -92,15 +92,19 @@ class SemiSync:
     def holds_commits(self) -> bool:
         """Whether a commit that begins now returns only after an acknowledgement or the timeout."""
         waits_alone = self.settings.get("wait_no_replica") != "OFF"
-        return self.is_enabled and self.is_waiting and (waits_alone or self.clients >= self.needed)
+        return (
+            self.is_enabled
+            and self.is_waiting
+            and (waits_alone or self.clients >= self.required_ack_count)
+        )
 
     @property
     def lacks_semi_sync_replicas(self) -> bool:
         """Whether commits wait, and too few replicas are attached to release them."""
-        return self.holds_commits and self.clients < self.needed
+        return self.holds_commits and self.clients < self.required_ack_count
 
     @property
-    def needed(self) -> int:
+    def required_ack_count(self) -> int:
         """How many acknowledgements a commit waits for."""
         return _parse_int_or_zero(self.settings.get("wait_for_replica_count", "")) or 1
 
@@ -111,7 +115,7 @@ class SemiSync:
         """
         return _parse_int_or_zero(self.settings.get("timeout", "")) / 1000
 
-    def variable(self, setting: str) -> str:
+    def variable_name_for(self, setting: str) -> str:
         """Return the name of a setting's variable on this server."""
         names = _VARIABLE_SUFFIXES_BY_SETTING[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
@@ -121,7 +125,7 @@ class SemiSync:
         return _build_set_statement(self, "wait_for_replica_count", str(count))
 
     @property
-    def marker(self) -> str:
+    def trace_level_variable_name(self) -> str:
         """The name of the semi-sync `trace_level` variable, which kingbus uses as a marker.
 
         It is persisted with its default value to record that the server's configuration enables
@@ -130,7 +134,7 @@ class SemiSync:
         return f"{SEMI_SYNC_PREFIX}{self.word}_trace_level"
 
     @property
-    def installing(self) -> str:
+    def install_plugin_statement(self) -> str:
         """The INSTALL PLUGIN statement for the source-side semi-sync plugin, with the plugin name
         that this server version uses.
         """
@@ -203,7 +207,7 @@ def unsafe_commits_problem(
             "until the relay has caught up",
             f"to keep semi-sync from timing out again, run: `{ENABLE_SEMI_SYNC_COMMAND}`",
         )
-    if others >= semi_sync.needed:
+    if others >= semi_sync.required_ack_count:
         more = ""
         if "wait_for_replica_count" in semi_sync.settings:
             statement = semi_sync.wait_count_statement(others + 1)
@@ -217,7 +221,8 @@ def unsafe_commits_problem(
         )
         return problem(
             "semi-sync-shared",
-            f"the source needs {semi_sync.needed} semi-sync acknowledgement(s), and gets them "
+            f"the source needs {semi_sync.required_ack_count} "
+            "semi-sync acknowledgement(s), and gets them "
             f"from {others} other replica(s) without the relay",
             f"on these replicas: `{statements}`{_config_file_advice(semi_sync)}{more}",
             f"on the source's other replicas: {statements}",
@@ -232,7 +237,7 @@ class UnsafeSetting:
     """
 
     setting: str
-    shown: str
+    display_value: str
     effect: str
     remedy: str
     """The safe value for the setting."""
@@ -246,7 +251,7 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
         yield UnsafeSetting(
             setting="wait_point",
-            shown=point,
+            display_value=point,
             effect="clients can see transactions that are lost if the source dies before "
             "sending them to the relay",
             remedy="AFTER_SYNC",
@@ -255,7 +260,7 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
         seconds = f"{semi_sync.timeout_seconds:g} s"
         yield UnsafeSetting(
             setting="timeout",
-            shown=f"timeout {seconds}",
+            display_value=f"timeout {seconds}",
             effect=f"after {seconds} the source confirms commits without the relay's "
             "acknowledgement, even if it resumes after another server has replaced it",
             remedy=str(TIMEOUT_MILLISECONDS_MAX),
@@ -265,7 +270,7 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
     if settings.get("wait_no_replica") == "OFF" and not is_in_group:
         yield UnsafeSetting(
             setting="wait_no_replica",
-            shown="only with a replica",
+            display_value="only with a replica",
             effect="while the relay is not connected, the source confirms commits without "
             "waiting for an acknowledgement",
             remedy="ON",
@@ -291,7 +296,9 @@ def weak_settings_problem(
     found = list(unsafe_settings(semi_sync, is_in_group=is_in_group))
     if not found:
         return None
-    effects = "; ".join(f"{each.effect} ({semi_sync.variable(each.setting)})" for each in found)
+    effects = "; ".join(
+        f"{each.effect} ({semi_sync.variable_name_for(each.setting)})" for each in found
+    )
     return Problem(
         code="semi-sync-weak",
         subject=address,
@@ -301,7 +308,7 @@ def weak_settings_problem(
 
 
 def _build_set_statement(semi_sync: SemiSync, setting: str, value: str) -> str:
-    return f"SET {_set_statement_scope(semi_sync)} {semi_sync.variable(setting)} = {value}"
+    return f"SET {_set_statement_scope(semi_sync)} {semi_sync.variable_name_for(setting)} = {value}"
 
 
 def _set_statement_scope(semi_sync: SemiSync) -> str:

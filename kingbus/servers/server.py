@@ -27,7 +27,7 @@ NAMED_LOCK_TIMEOUT_SECONDS: Final = 15
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class OperatorAccount:
     """The MySQL user and password with which an operator's commands log in at the database servers.
     The same account is used at every server.
     """
@@ -39,10 +39,14 @@ class Account:
     def command(self, name: str, *words: str) -> str:
         """Format a `kingbus source` command line that logs in as this user."""
         named = "".join(f" {quote_shell_word(word)}" for word in words)
-        tls = "".join(f" {quote_shell_word(word)}" for word in self.policy.options())
+        tls = "".join(
+            f" {quote_shell_word(word)}" for word in self.policy.tls_command_line_options()
+        )
         return f"kingbus source {name}{named} --as {quote_shell_word(self.user)}" + tls
 
-    def at(self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0) -> "Server":
+    def create_server_connection(
+        self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0
+    ) -> "Server":
         """Create a connection to this address, which logs in on first use."""
         return Server(
             address,
@@ -63,7 +67,7 @@ class Server(Client, ServerQueries):
     known_grants: Grants | None = None
     known_filters: Mapping[str, str] | None = None
 
-    def twin(self) -> "Server":
+    def create_second_connection(self) -> "Server":
         """Create another connection to the same server, whose login may take as long as a query."""
         return Server(
             self.address,
@@ -74,7 +78,7 @@ class Server(Client, ServerQueries):
             policy=self._policy,
         )
 
-    def attempt(self, statement: str) -> None:
+    def execute_ignoring_errors(self, statement: str) -> None:
         """Run a statement and ignore the server's error, unless the error is a missing
         privilege.
         """
@@ -84,7 +88,7 @@ class Server(Client, ServerQueries):
             if error.is_access_denied:
                 raise
 
-    def holds(self, lock: str, *, seconds: int = 0) -> bool:
+    def acquire_named_lock(self, lock: str, *, seconds: int = 0) -> bool:
         """Take a named lock, waiting up to `seconds`, and return whether this session holds it.
 
         If the command is killed, the server releases the lock at once.
@@ -111,7 +115,7 @@ class Server(Client, ServerQueries):
         # next login.
         self.known_grants = self.known_filters = None
 
-    def is_full(self) -> bool:
+    def has_reached_max_connections(self) -> bool:
         """Return whether this session may be using the connection that is reserved for
         administrators.
         """

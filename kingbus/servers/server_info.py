@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.group import ReplicationGroup
@@ -17,11 +17,11 @@ DEFAULT_SOURCE_TIMEOUT_SECONDS: Final = 60
 equals the default of a replica's `replica_net_timeout`.
 """
 
-GTID: Final = "gtid"
+GTID_MODE: Final = "gtid"
 POSITION_MODE: Final = "position"
 """The replication mode in which the relay resumes by binlog file and position; in the other mode,
-`GTID`, it resumes by GTID set. See `mode_change` for changing the mode of a relay that already has
-files.
+`GTID_MODE`, it resumes by GTID set. See `mode_change` for changing the mode of a relay that already
+has files.
 """
 
 EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
@@ -56,7 +56,7 @@ class SourceSettings:
     """
     group: ReplicationGroup | None = None
     """The source's replication group, if the user may see it."""
-    keeps_seconds: int = 0
+    binlog_retention_seconds: int = 0
     """For how many seconds the source keeps closed binlog files: 0 for forever or unknown, and -1
     for not at all.
     """
@@ -94,13 +94,13 @@ class SourceInfo:
     variables: Mapping[str, str] = field(default_factory=dict)
     unlogged: str = ""
     group: ReplicationGroup | None = None
-    keeps_seconds: int = 0
+    binlog_retention_seconds: int = 0
     has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is enabled on the source. This is also true if the source has no semi-sync
     plugin. The fields from `variables` to here are copied from `SourceSettings`.
     """
-    position: Position = field(default_factory=lambda: Position({}))
+    position: MariadbGtidPosition = field(default_factory=lambda: MariadbGtidPosition({}))
     """MariaDB's last GTID of each domain in `gtid_executed`, which need not be the highest."""
     is_galera: bool = False
     """Whether the source is a MariaDB Galera node. All nodes of such a cluster write under one
@@ -110,22 +110,22 @@ class SourceInfo:
     """Why this Galera node does not get its cluster's transactions now."""
     group_name: str = ""
     """The uuid in the GTIDs of the server's replication group, if a group is configured."""
-    place: str = ""
+    host_port_and_datadir: str = ""
     """The server's host name, port and data directory, which distinguish a server from its
     clone.
     """
     replication: ReplicationState = "unseen"
-    applied: Position = field(default_factory=lambda: Position({}))
+    applied: MariadbGtidPosition = field(default_factory=lambda: MariadbGtidPosition({}))
     """MariaDB's `gtid_slave_pos`: the last GTID of each domain that the server has applied as a
     replica. These transactions may be missing from its binary log, for example after a restore.
     """
 
     @property
-    def instance(self) -> tuple[str, str]:
+    def server_instance_key(self) -> tuple[str, str]:
         """The server's UUID with its host name, port and data directory. Two connections with equal
         keys lead to the same server, even if a clone shares the UUID.
         """
-        return self.server_uuid.lower(), self.place
+        return self.server_uuid.lower(), self.host_port_and_datadir
 
     @property
     def flavor(self) -> str:
@@ -158,7 +158,7 @@ class SpareAccount:
     """The account as `'user'@'host'`, quoted for SQL."""
     connections_max: int
     """The account's `max_user_connections`, or 0 if it has no limit of its own."""
-    needs_role: bool
+    needs_role_to_replicate: bool
     """Whether the account has the replication privilege only through a role. While a role is
     active, a GRANT that waits for a semi-sync acknowledgement blocks every statement of the
     session.

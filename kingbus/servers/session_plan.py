@@ -19,7 +19,7 @@ from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.group import PRIMARY
 from kingbus.servers.server_info import (
     DEFAULT_SOURCE_TIMEOUT_SECONDS,
-    GTID,
+    GTID_MODE,
     POSITION_MODE,
     SourceInfo,
     is_current_source,
@@ -44,8 +44,8 @@ def source_config_problem(config: SourceConfig) -> str:
             "semi-sync needs the primary of a replication group, but the `follow` option is set "
             f"to {config.follow}"
         )
-    if config.mode not in {"", GTID, POSITION_MODE}:
-        return f"mode {config.mode!r} is neither {GTID} nor {POSITION_MODE}"
+    if config.mode not in {"", GTID_MODE, POSITION_MODE}:
+        return f"mode {config.mode!r} is neither {GTID_MODE} nor {POSITION_MODE}"
     if config.compression not in {"", *(each.value for each in Algorithm)}:
         return f"compression {config.compression!r} is neither zlib nor zstd"
     if not config.addresses:
@@ -96,7 +96,7 @@ def changes_replication_mode(state: RelayState, config: SourceConfig) -> bool:
     that already has binlog files.
     """
     begun = state.source.mode if state.source is not None else ""
-    return not state.is_empty and (config.mode or GTID) != (begun or GTID)
+    return not state.is_empty and (config.mode or GTID_MODE) != (begun or GTID_MODE)
 
 
 def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
@@ -105,7 +105,9 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
     """
     if not changes_replication_mode(state, config):
         return ""
-    begun, mode = (GTID, POSITION_MODE) if config.mode == POSITION_MODE else (POSITION_MODE, GTID)
+    begun, mode = (
+        (GTID_MODE, POSITION_MODE) if config.mode == POSITION_MODE else (POSITION_MODE, GTID_MODE)
+    )
     refusal = f"the relay was started in mode {begun} and cannot continue in mode {mode}"
     if mode == POSITION_MODE or state.flavor == MARIADB or not state.files:
         return refusal
@@ -157,7 +159,7 @@ class BinlogFileQueries(Protocol):
     """The queries about the source's binlog files that `choose_start_binlog_file` needs."""
 
     async def newest_binlog_end(self) -> tuple[str, int]: ...
-    async def begins_empty(self) -> bool: ...
+    async def is_oldest_binlog_empty(self) -> bool: ...
 
 
 async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
@@ -170,7 +172,7 @@ async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueri
     """
     is_earliest = config.start_from in {"", _START_FROM_EARLIEST}
     if config.mode != POSITION_MODE:
-        return "" if is_earliest and await source.begins_empty() else None
+        return "" if is_earliest and await source.is_oldest_binlog_empty() else None
     if is_earliest:
         return ""
     return (

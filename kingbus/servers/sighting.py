@@ -97,12 +97,12 @@ class RowLossSigns:
     """The server's replication channels, from SHOW REPLICA STATUS, through which it gets the
     source's data.
     """
-    are_links_hidden: bool = False
+    is_replica_status_hidden: bool = False
 
-    def sighting(self) -> ServerObservation:
+    def to_server_observation(self) -> ServerObservation:
         filters = [each for link in self.links for each in link.filters] or self.filters
         omissions = _join_settings([*filters, *self.skips])
-        is_known = self.links or (self.are_links_hidden and omissions)
+        is_known = self.links or (self.is_replica_status_hidden and omissions)
         return ServerObservation(
             identity=self.uuid,
             address=self.address,
@@ -127,12 +127,12 @@ def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
     return RowLossSigns(
         address=address,
         uuid=derive_server_identity(variables.get("server_uuid", ""), int(variables["server_id"])),
-        started=reader.started(),
+        started=reader.query_start_time(),
         filters=list_replication_filters(variables),
         skips=list_applier_skip_settings(variables),
         lax_flushing=list_non_durable_settings(variables),
-        links=[ReplicaStatus.of(row) for row in rows or ()],
-        are_links_hidden=rows is None,
+        links=[ReplicaStatus.from_status_row(row) for row in rows or ()],
+        is_replica_status_hidden=rows is None,
     )
 
 

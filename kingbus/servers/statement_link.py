@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from kingbus.mysql.answers import AnswerReader, encode_query_command, result_of
+from kingbus.mysql.answers import AnswerReader, decode_text_result_set, encode_query_command
 from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import MySQLError, ProtocolError
 from kingbus.mysql.packet import encode_payload
@@ -46,7 +46,7 @@ class PassThroughConnection:
 
     def __init__(self, connection: SourceConnection, *, seconds: float) -> None:
         self._connection = connection
-        self.thread_id, self.version = connection.greeting
+        self.thread_id, self.version = connection.thread_id_and_version
         self._socket = connection.take_socket()
         self._is_sending = False
         self._listens_since: float | None = None
@@ -128,20 +128,22 @@ class PassThroughConnection:
         """Send a command or a statement, and parse its small result. Raises the source's
         MySQLError.
         """
-        return result_of(
-            await self.exchange(
+        return decode_text_result_set(
+            await self.send_and_read_response(
                 encode_query_command(command) if isinstance(command, str) else command
             )
         )
 
-    async def exchange(self, command: bytes) -> list[bytes]:
+    async def send_and_read_response(self, command: bytes) -> list[bytes]:
         """Send a command, and return the payloads of its small answer. Raises the source's
         MySQLError.
         """
         await self.send(command)
-        return await self.answer(prepares=command[0] == Command.STMT_PREPARE)
+        return await self.read_response_payloads(prepares=command[0] == Command.STMT_PREPARE)
 
-    async def answer(self, data: bytes = b"", *, prepares: bool = False) -> list[bytes]:
+    async def read_response_payloads(
+        self, data: bytes = b"", *, prepares: bool = False
+    ) -> list[bytes]:
         """Read the source's response to the last command, and return the payloads of its packets.
         `data` is the part of the response that has already been received.
         """

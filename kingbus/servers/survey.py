@@ -56,7 +56,7 @@ def read_source_survey(questions: SourceQueries) -> SourceSurvey:
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
     replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
     written = questions.run_first_accepted_statement("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
-    retention = questions.rds_hours()
+    retention = questions.query_rds_retention_hours()
     return SourceSurvey(
         variables=variables,
         encryption=str(encryption[0][1]) if encryption else "",

@@ -49,12 +49,13 @@ class SafetyRecorder:
         from the Raft log since.
         """
 
-    async def note(self) -> None:
+    async def record_latest_poll(self) -> None:
         """After a poll of the source, update the Raft log's record of whether confirmed commits are
-        safe and of the last INCIDENT event. Raises the same errors as `SourceRecords.choose`.
+        safe and of the last INCIDENT event. Raises the same errors as
+        `SourceRecords.store_source_choice`.
         """
         session = self._facts()
-        if session.dump is None or not self._records.keeps_promotions:
+        if session.dump is None or not self._records.can_record_promotions:
             return
         incident = session.dump.incident
 
@@ -63,9 +64,12 @@ class SafetyRecorder:
                 choice.incident = incident
             if choice.address == session.address and not session.read_only:
                 record_source_writable(choice)
-                _store(choice, self._assess_commit_safety(CommitSafety.of(choice), session))
+                _set_commit_safety(
+                    choice,
+                    self._assess_commit_safety(CommitSafety.from_source_choice(choice), session),
+                )
 
-        await self._records.amend(change)
+        await self._records.update_source_choice(change)
         self._incident = incident
 
     def _assess_commit_safety(self, before: CommitSafety, session: SessionSnapshot) -> CommitSafety:
@@ -79,14 +83,14 @@ class SafetyRecorder:
             self._holds_since = None
         elif self._holds_since is None:
             self._holds_since = now
-        quiet = None if session.dump is None else session.dump.quiet_seconds
+        quiet = None if session.dump is None else session.dump.seconds_since_idle_heartbeat
         since = self._holds_since
         was_quiet = quiet is not None and since is not None and now - quiet > since
         # If the source's count of acknowledged commits rose between the last two polls, the relay
         # has everything up to that commit. This holds only if no other semi-sync replica could have
         # acknowledged in the relay's place.
-        states = [pulse.semi_sync for pulse in session.pulses[-2:] if pulse.semi_sync]
-        counts = [each.acknowledged for each in states if each.clients <= each.needed]
+        states = [pulse.semi_sync for pulse in session.recent_source_polls[-2:] if pulse.semi_sync]
+        counts = [each.acknowledged for each in states if each.clients <= each.required_ack_count]
         was_acknowledged = len(counts) > 1 and counts[1] > counts[0]
         return safety.assess_safety_with_semi_sync(
             before, holds=holds, breach=broken, has_caught_up=was_quiet or was_acknowledged
@@ -102,14 +106,14 @@ async def record_semi_sync_off_at_start(
     notice.
     """
     is_on = info.has_semi_sync and info.semi_sync
-    if not config.semi_sync or is_on or info.read_only or not records.keeps_promotions:
+    if not config.semi_sync or is_on or info.read_only or not records.can_record_promotions:
         return
     off = SemiSync(word="", settings={}) if info.has_semi_sync else None
     broken = unsafe_commits_problem(info.address, off, others=0)
     found = safety.assess_safety_with_semi_sync(
         CommitSafety(), holds=False, breach=broken, has_caught_up=False
     )
-    await records.amend(lambda choice: _store(choice, found))
+    await records.update_source_choice(lambda choice: _set_commit_safety(choice, found))
 
 
 async def record_safety_after_error(records: SourceRecords) -> None:
@@ -117,9 +121,11 @@ async def record_safety_after_error(records: SourceRecords) -> None:
     that the source may now confirm commits that the relay lacks, unless semi-sync blocks those
     commits.
     """
-    if records.keeps_promotions:
-        await records.amend(lambda choice: _store(choice, safety.assess_safety_after_error(choice)))
+    if records.can_record_promotions:
+        await records.update_source_choice(
+            lambda choice: _set_commit_safety(choice, safety.assess_safety_after_error(choice))
+        )
 
 
-def _store(choice: SourceChoice, found: CommitSafety) -> None:
+def _set_commit_safety(choice: SourceChoice, found: CommitSafety) -> None:
     choice.is_safe, choice.unsafe = found.is_safe, found.unsafe

@@ -42,36 +42,45 @@ from kingbus.binlog.errors import ChecksumMismatchError, ReplacedAtSourceError, 
 from kingbus.binlog.ingest import BATCH_BYTES
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import LOGIN_REFUSAL_CODES, RESERVE_FULL_TEXT, Problem
+from kingbus.problems import DISK_RESERVE_FULL_TEXT, LOGIN_REFUSAL_CODES, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node
 from kingbus.security.secrets import ClusterSecret
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.servers.errors import SourceRefusedError, SourceUnfitError, SourceUnreachableError
+from kingbus.servers.errors import (
+    ReplicationImpossibleError,
+    SourceRefusedError,
+    SourceUnreachableError,
+)
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.candidates import Candidates
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.candidates import SourceCandidateChecker
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.history import HistoryDiffersError, divergence_to_problem
-from kingbus.source.choice.inquiry import Connect, ExaminationResult, Identity, Inquiry
+from kingbus.source.choice.inquiry import (
+    RelayIdentityProvider,
+    ServerExamination,
+    SourceConnector,
+    SourceExaminer,
+)
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.keeper import record_safety_after_error
 from kingbus.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.source.monitor.lapses import AsyncCommitTracker
 from kingbus.source.monitor.monitor import (
-    Monitor,
     PollIntervals,
     SessionState,
+    SourceMonitor,
     build_divergence_problem,
 )
 from kingbus.source.monitor.watch import SemiSyncInstalledError
-from kingbus.source.sessions import RetryPlan, ServerNotUsableError, Sessions
+from kingbus.source.sessions import ReplicationSessionRunner, RetryPlan, ServerNotUsableError
 from kingbus.source.spare import PING_TIMEOUT_SECONDS, SpareConnections
 from kingbus.source.status import (
-    Outcome,
     ReceiverStatus,
+    ReplicationAttemptResult,
     StatusContext,
     derive_receiver_status,
-    quiet_at,
+    last_idle_heartbeat_time,
     seconds_behind,
 )
 from kingbus.source.stream.pump import ReserveFullError
@@ -85,30 +94,30 @@ POLL_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Timings:
+class ReceiverTimings:
     """The receiver's retry delays and time limits, in seconds. Tests set shorter values."""
 
-    retry_min: float = 1.0
-    retry_max: float = 10.0
-    operator_retry: float = 30.0
-    fatal_retry_max: float = 600.0
-    full_retry: float = 1.0
-    full_wait: float = 5.0
+    retry_delay_min_seconds: float = 1.0
+    retry_delay_max_seconds: float = 10.0
+    error_retry_delay_seconds: float = 30.0
+    fatal_retry_delay_max_seconds: float = 600.0
+    disk_full_retry_seconds: float = 1.0
+    disk_full_wait_seconds: float = 5.0
     """How long a replication session pauses for free space while the relay's reserved disk space is
     full, before it ends with an error.
     """
-    stable: float = 10.0
+    stable_session_seconds: float = 10.0
     """If a replication session has lasted this many seconds, the delay before reconnecting returns
     to its minimum. A session that stored any binlog events also resets the delay.
     """
-    silent: float = 3.0
+    source_silence_seconds: float = 3.0
     """The time without an answer to the login, or without a heartbeat, after which the source is
     reported as not responding.
     """
-    pace: PollIntervals = field(default_factory=PollIntervals)
+    poll_intervals: PollIntervals = field(default_factory=PollIntervals)
 
 
-class Receiver:
+class BinlogReceiver:
     """Pulls one channel's binary log from the source while this node leads. Start `run` in the
     member's nursery; it ends only with that nursery.
     """
@@ -118,7 +127,7 @@ class Receiver:
         *,
         node: Node,
         relay: ChannelLog,
-        identity: Identity,
+        identity: RelayIdentityProvider,
         secret: Callable[[], ClusterSecret | None],
         is_full: Callable[[], bool] = lambda: False,
         changed: Callable[[], trio.Event] = trio.Event,
@@ -127,8 +136,8 @@ class Receiver:
         lowest_version: Callable[[], int] = lambda: COMMAND_VERSION,
         random: Random,
         clock: Callable[[], float] = time.time,
-        timings: Timings = Timings(),
-        connect: Connect = SourceConnection.open,
+        timings: ReceiverTimings = ReceiverTimings(),
+        connect: SourceConnector = SourceConnection.open,
         batch_interval: float = 0.0,
         batch_bytes: int = BATCH_BYTES,
         channel_name: str = "",
@@ -148,7 +157,7 @@ class Receiver:
         self._node = node
         self._relay = relay
         self.records = SourceRecords(node=node, relay=relay, lowest_version=lowest_version)
-        self.inquiry = Inquiry(
+        self.inquiry = SourceExaminer(
             relay=relay,
             records=self.records,
             identity=identity,
@@ -161,15 +170,17 @@ class Receiver:
         self.spare = SpareConnections(
             relay=relay, records=self.records, inquiry=self.inquiry, counts=self._metrics
         )
-        self.candidates = Candidates(relay=relay, inquiry=self.inquiry, records=self.records)
-        self._monitor = Monitor(
+        self.candidates = SourceCandidateChecker(
+            relay=relay, inquiry=self.inquiry, records=self.records
+        )
+        self._monitor = SourceMonitor(
             relay=relay,
             inquiry=self.inquiry,
             records=self.records,
-            link=self.link,
+            link=self.get_session_state,
             is_full=is_full,
             changed=lambda: self._pulling.cancel(),  # noqa: PLW0108 - the scope is replaced
-            pace=timings.pace,
+            pace=timings.poll_intervals,
         )
         self._is_full = is_full
         self._changed = changed
@@ -178,7 +189,7 @@ class Receiver:
         self._timings = timings
         self._channel_name = channel_name
         self._named = {"channel": channel_name} if channel_name else {}
-        self._sessions = Sessions(
+        self._sessions = ReplicationSessionRunner(
             node=node,
             relay=relay,
             identity=identity,
@@ -190,13 +201,13 @@ class Receiver:
             lowest_version=lowest_version,
             going_on=self._mark_running,
             clock=clock,
-            full_wait_seconds=timings.full_wait,
+            full_wait_seconds=timings.disk_full_wait_seconds,
             batch_bytes=batch_bytes,
             batch_interval=batch_interval,
             counts=self._metrics,
             named=self._named,
         )
-        self._outcome = Outcome()
+        self._outcome = ReplicationAttemptResult()
         self._failures = 0
         """The number of consecutive connection attempts that did not lead to a replication
         session.
@@ -224,43 +235,44 @@ class Receiver:
         config = self._relay.state.source_config
         around = StatusContext(
             now=self._clock(),
-            silent_seconds_max=self._timings.silent,
+            silent_seconds_max=self._timings.source_silence_seconds,
             channel=self._channel_name,
             choice=self.records.choice(config) if config is not None and config.addresses else None,
             wants_semi_sync=config is not None and config.semi_sync,
             problems=tuple(self._monitor.problems()),
-            reasons=tuple(self._monitor.reasons()),
+            server_rejection_reasons=tuple(self._monitor.list_server_rejection_reasons()),
         )
-        return derive_receiver_status(self._outcome, self._sessions.facts(), around)
+        return derive_receiver_status(self._outcome, self._sessions.get_session_snapshot(), around)
 
-    def last_poll(self, address: str) -> ExaminationResult | None:
+    def last_poll(self, address: str) -> ServerExamination | None:
         """Return the result of the latest poll of a known database server other than the current
         source, or None if there is no result.
         """
-        return self._monitor.at(address).other
+        return self._monitor.get_address_monitor(address).other
 
-    def link(self) -> SessionState:
+    def get_session_state(self) -> SessionState:
         """Return the state of the receiver's connection to the chosen source."""
-        session, is_running = self._sessions.facts(), self._outcome.is_running
+        session, is_running = self._sessions.get_session_snapshot(), self._outcome.is_running
         dump = session.dump
-        quiet = dump.quiet_seconds if dump is not None and is_running else None
+        quiet = dump.seconds_since_idle_heartbeat if dump is not None and is_running else None
         # Do not count silence while a source that has answered is still searching its binlog files
         # for the start position.
         is_searching = not self._has_run and (dump is not None or self.inquiry.comparing > 0)
         return SessionState(
             is_running=is_running,
-            is_quiet=quiet is not None and quiet < 2 * HEARTBEAT_SECONDS,
+            has_recent_idle_heartbeat=quiet is not None and quiet < 2 * HEARTBEAT_SECONDS,
             silent_seconds=0.0 if is_searching else session.silent_seconds,
             failures=self._failures,
-            unanswered=self._unanswered,
+            unanswered_attempts=self._unanswered,
             read_only=session.read_only,
-            is_rejecting=self._outcome.code not in {None, Code.UNREACHABLE, Code.SOURCE},
+            is_server_rejected=self._outcome.decision_code
+            not in {None, SourceDecisionCode.UNREACHABLE, SourceDecisionCode.SOURCE},
             has_error=self._outcome.status == "error" and not self._unanswered,
             is_refused=self._outcome.status == "error"
-            and self._outcome.fault in LOGIN_REFUSAL_CODES,
+            and self._outcome.problem_code in LOGIN_REFUSAL_CODES,
         )
 
-    def unseen_seconds(self) -> float:
+    def seconds_source_ran_unseen(self) -> float:
         """Return how long the source may have been running since this node last received from
         it.
         """
@@ -277,24 +289,26 @@ class Receiver:
         return self.inquiry.binlog_size
 
     @property
-    def quiet_at(self) -> float | None:
+    def last_idle_heartbeat_time(self) -> float | None:
         """The time at which the source last signalled that it had nothing more to send, or None if
         unknown.
         """
-        return quiet_at(self._outcome, self._sessions.facts(), self._clock())
+        return last_idle_heartbeat_time(
+            self._outcome, self._sessions.get_session_snapshot(), self._clock()
+        )
 
     @property
-    def skipped(self) -> tuple[str, int, int] | None:
+    def skipped_binlog_range(self) -> tuple[str, int, int] | None:
         """The file, start and end position of the transactions that the source has left out after
         the last event that it sent.
         """
-        return self._sessions.skipped
+        return self._sessions.skipped_binlog_range
 
     def seconds_behind(self) -> int | None:
         """Return the age of the oldest transaction that the relay lacks, or None if the receiver is
         not pulling.
         """
-        return seconds_behind(self._outcome, self._sessions.facts(), self._clock())
+        return seconds_behind(self._outcome, self._sessions.get_session_snapshot(), self._clock())
 
     def _is_current_source(self, server_uuid: str) -> bool:
         config = self._relay.state.source_config
@@ -318,18 +332,18 @@ class Receiver:
             # source. The first connection attempt logs its own "connecting" line.
             elif self._sessions.address:
                 _log.info(status, source=self._sessions.address, **self._named)
-        self._outcome = replace(self._outcome, status=status, error=error, stop=stop)
+        self._outcome = replace(self._outcome, status=status, error=error, divergence_problem=stop)
         for state in metrics.RECEIVER_STATES:
             self._metrics.status(state).set(state == status)
 
-    def _record_decision_code(self, code: Code | None) -> None:
-        self._outcome = replace(self._outcome, code=code)
+    def _record_decision_code(self, code: SourceDecisionCode | None) -> None:
+        self._outcome = replace(self._outcome, decision_code=code)
 
     # The following methods let a failover or a password change coordinate with the running
     # replication.
 
     @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def suspend_replication(self) -> Iterator[None]:
         """Suspend pulling while this context is active. Use `wait_until_suspended` to wait until
         the receiver has stopped.
         """
@@ -345,7 +359,7 @@ class Receiver:
         """Record that a promotion has just turned `read_only` off on the source at `address`, so
         that the status reflects this before the next poll.
         """
-        self._monitor.at(address).note_made_writable()
+        self._monitor.get_address_monitor(address).note_made_writable()
 
     def reconnect_if_source_was_down(self) -> None:
         """Reconnect at once because the source's address answers again, and applications may be
@@ -355,12 +369,12 @@ class Receiver:
             self._pausing.cancel()
 
     async def wait_until_suspended(self) -> None:
-        """Wait until the receiver, suspended by `held`, has stopped proposing Raft log entries.
-        Earlier proposals may still be applied later.
+        """Wait until the receiver, suspended by `suspend_replication`, has stopped proposing Raft
+        log entries. Earlier proposals may still be applied later.
         """
         await self._halted.wait()
 
-    def expect(self, config: SourceConfig) -> None:
+    def expect_password_change(self, config: SourceConfig) -> None:
         """Announce that `config`, which changes only the source's password, is about to be stored.
         Storing it then does not interrupt the running replication; the next connection uses the new
         password.
@@ -388,7 +402,7 @@ class Receiver:
         """Wait, after this node has lost leadership, until the source no longer needs the old
         semi-sync connection.
         """
-        await self._sessions.handoff.ended()
+        await self._sessions.handoff.wait_until_closed()
 
     async def _run_while_leader(self) -> None:
         while True:
@@ -411,7 +425,7 @@ class Receiver:
 
     async def _wait_for_change(self, config: SourceConfig | None) -> None:
         """Wait until a source configuration is stored, even an equal one, or until replication is
-        suspended or resumed by `held`.
+        suspended or resumed by `suspend_replication`.
         """
         is_held = self._holds > 0
         while (self._holds > 0) == is_held:
@@ -427,12 +441,15 @@ class Receiver:
     async def _watch_for_missing_heartbeats(self) -> None:
         """Show a source without heartbeats as `connecting`, so that it does not seem up to date."""
         while True:
-            left = self._timings.silent - self._sessions.silent_seconds
+            left = self._timings.source_silence_seconds - self._sessions.silent_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
             if self._outcome.is_running:
                 self._heard_at = trio.current_time() - self._sessions.silent_seconds
-            if self._outcome.is_running and self._sessions.silent_seconds >= self._timings.silent:
-                self._record_decision_code(Code.UNREACHABLE)
+            if (
+                self._outcome.is_running
+                and self._sessions.silent_seconds >= self._timings.source_silence_seconds
+            ):
+                self._record_decision_code(SourceDecisionCode.UNREACHABLE)
                 self._set_status("connecting")
                 self._monitor.wake()
                 await self._replace_lost_dump()
@@ -462,20 +479,22 @@ class Receiver:
         """Pull from the chosen source, and start again whenever the monitor chooses another
         source.
         """
-        self._sessions.following.forget()
+        self._sessions.following.reset_retry_state()
         self.records.forget_differences()
         while True:
             with trio.CancelScope() as self._pulling:
                 await self._run_sessions_with_retries(config)
-            self._monitor.forget()
+            self._monitor.discard_all_poll_results()
 
     async def _run_sessions_with_retries(self, config: SourceConfig) -> None:
         """Run one session after another with the chosen source, pausing according to each session's
         error.
         """
         timings = self._timings
-        backoff = Backoff(timings.retry_min, timings.retry_max)
-        fatal_backoff = Backoff(timings.operator_retry, timings.fatal_retry_max)
+        backoff = Backoff(timings.retry_delay_min_seconds, timings.retry_delay_max_seconds)
+        fatal_backoff = Backoff(
+            timings.error_retry_delay_seconds, timings.fatal_retry_delay_max_seconds
+        )
         self._sessions.retry = RetryPlan()
         self._failures = self._unanswered = 0
         self._record_decision_code(None)
@@ -484,19 +503,19 @@ class Receiver:
             started, proposed = trio.current_time(), self._sessions.proposed
             error = await self._run_one_session(config)
             if self._sessions.proposed > proposed or (
-                self._has_run and trio.current_time() - started > timings.stable
+                self._has_run and trio.current_time() - started > timings.stable_session_seconds
             ):
                 backoff.reset()
                 fatal_backoff.reset()
             if isinstance(error, SwitchGroupMemberError | SemiSyncInstalledError):
                 _log.info("connecting again", reason=str(error), **self._named)
-                self._monitor.forget()
+                self._monitor.discard_all_poll_results()
                 continue
             if isinstance(error, ReserveFullError):
-                self._outcome = replace(self._outcome, fault="reserve-full")
-                self._set_status("error", RESERVE_FULL_TEXT)
+                self._outcome = replace(self._outcome, problem_code="reserve-full")
+                self._set_status("error", DISK_RESERVE_FULL_TEXT)
                 await self._record_safety_after_error()
-                await trio.sleep(timings.full_retry)
+                await trio.sleep(timings.disk_full_retry_seconds)
                 continue
             if (
                 isinstance(error, SourceError)
@@ -505,18 +524,21 @@ class Receiver:
             ):
                 continue
             decision = error.decision if isinstance(error, ServerNotUsableError) else None
-            self._count(error)
+            self._record_failed_attempt(error)
             if isinstance(error, SourceError) and error.fatal:
                 self._set_status(
                     "error", error.explain(), self._find_divergence_problem(config, error)
                 )
                 await self._record_safety_after_error()
-                await trio.sleep(fatal_backoff.next())
+                await trio.sleep(fatal_backoff.next_delay())
                 continue
             # Keep retrying a server that lacks transactions, because it may still get them without
             # an operator.
-            is_behind = decision is not None and decision.code in {Code.LAGGING, Code.STRAY}
-            stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
+            is_behind = decision is not None and decision.code in {
+                SourceDecisionCode.LAGGING,
+                SourceDecisionCode.STRAY,
+            }
+            stops = isinstance(error, SourceRefusedError | ReplicationImpossibleError) or (
                 decision is not None and decision.action == "stop"
             )
             needs_operator = stops or is_behind or any(self._monitor.problems())
@@ -524,7 +546,7 @@ class Receiver:
             self._set_status(status, error.explain(), self._find_divergence_problem(config, error))
             if stops and not is_behind:
                 await self._record_safety_after_error()
-                await trio.sleep(timings.operator_retry)
+                await trio.sleep(timings.error_retry_delay_seconds)
                 continue
             if config.semi_sync and self._unanswered:
                 # Retry quickly, because commits wait for the relay from the moment that a semi-sync
@@ -533,7 +555,7 @@ class Receiver:
             # Randomize the delay, so that clusters that lost the same source do not all reconnect
             # at once.
             with trio.CancelScope() as self._pausing:
-                await trio.sleep(backoff.next() * self._random.uniform(0.75, 1.25))
+                await trio.sleep(backoff.next_delay() * self._random.uniform(0.75, 1.25))
 
     async def _record_safety_after_error(self) -> None:
         # Ignore a failure to store the record, because the next attempt stores it again.
@@ -544,7 +566,7 @@ class Receiver:
         """Run one session, and return the error that ended or prevented it."""
         self._has_run = False
         if self._is_full():
-            return ReserveFullError(RESERVE_FULL_TEXT)
+            return ReserveFullError(DISK_RESERVE_FULL_TEXT)
         # Reset a `running` status that is left over from the last session.
         if self._outcome.is_running:
             self._set_status("connecting")
@@ -558,7 +580,7 @@ class Receiver:
                 # Ignore a failure to record the divergence, because the next leader detects it
                 # again.
                 with contextlib.suppress(KingbusError):
-                    await self.records.remember(differs)
+                    await self.records.record_divergence(differs)
             return error
         raise AssertionError(
             "a replication session always ends with an error, but this one returned normally"
@@ -574,12 +596,12 @@ class Receiver:
         if (
             isinstance(error, ServerNotUsableError)
             and error.decision.is_divergence
-            and error.decision.code != Code.GAP
+            and error.decision.code != SourceDecisionCode.GAP
         ):
             return build_divergence_problem(self.records.choice(config).address, error.decision)
         return None
 
-    def _count(self, error: KingbusError) -> None:
+    def _record_failed_attempt(self, error: KingbusError) -> None:
         """Record the error that ended a replication session, for the status and the source's
         health. The count of failed attempts rises only if the session never received any binlog
         events.
@@ -587,13 +609,16 @@ class Receiver:
         code, hint, fault = None, "", ""
         if isinstance(error, ServerNotUsableError):
             code, hint = error.decision.code, error.hint
-            fault = "source-purged" if code == Code.GAP else error.decision.problem
+            fault = "source-purged" if code == SourceDecisionCode.GAP else error.decision.problem
         elif isinstance(error, SourceRefusedError):
             fault = error.problem
-        self._outcome = replace(self._outcome, code=code, hint=hint, fault=fault)
-        is_unanswered = code == Code.UNREACHABLE or isinstance(error, SourceUnreachableError)
+        self._outcome = replace(self._outcome, decision_code=code, hint=hint, problem_code=fault)
+        is_unanswered = code == SourceDecisionCode.UNREACHABLE or isinstance(
+            error, SourceUnreachableError
+        )
         is_of_source = isinstance(
-            error, ServerNotUsableError | SourceError | SourceRefusedError | SourceUnfitError
+            error,
+            ServerNotUsableError | SourceError | SourceRefusedError | ReplicationImpossibleError,
         )
         if not self._has_run and (is_unanswered or is_of_source):
             self._failures += 1
@@ -621,10 +646,10 @@ class Receiver:
         """Mark the receiver as running, because events are arriving."""
         if not self._outcome.is_running:
             self._has_run = True
-            self._record_decision_code(Code.SOURCE)
+            self._record_decision_code(SourceDecisionCode.SOURCE)
             self._failures = self._unanswered = 0
             self._sessions.retry.record_dump_accepted()
-            self._monitor.logged_in()
+            self._monitor.clear_login_refusals()
             self._set_status("running")
             self._monitor.wake()
 

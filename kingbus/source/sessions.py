@@ -26,12 +26,12 @@ from kingbus.binlog.errors import (
     BrokenFileError,
     DifferentFileError,
     DumpStartsMidFileError,
-    FileHeadReceivedError,
-    HalfTransactionError,
-    NextFileError,
+    FirstEventsReceivedError,
     SourceError,
     SourceLostTailError,
+    TruncatedTransactionError,
     UnknownFileError,
+    UnusableFileTailError,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
@@ -43,7 +43,7 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceBusyError
 from kingbus.servers.group import ReplicationGroup, add_group_to_variables, stored_replication_group
 from kingbus.servers.server_info import (
-    GTID,
+    GTID_MODE,
     POSITION_MODE,
     SourceInfo,
     SourcePoll,
@@ -57,39 +57,48 @@ from kingbus.servers.session_plan import (
 )
 from kingbus.servers.wire.commands import (
     build_dump_command,
-    by_gtid,
     clamp_resume_point_to_4gib,
     dump_from_file_start_command,
     mariadb_start_gtid_position,
     resume_point_for_file_start,
+    to_gtid_resume_point,
 )
-from kingbus.source.choice.decision import Context, Decision, decide
-from kingbus.source.choice.history import Difference, HistoryDiffersError, differing
-from kingbus.source.choice.inquiry import ExaminationResult, Identity, Inquiry, Login
+from kingbus.source.choice.decision import (
+    SourceDecision,
+    SourceDecisionContext,
+    decide_source_action,
+)
+from kingbus.source.choice.history import DivergenceKind, HistoryDiffersError, differing
+from kingbus.source.choice.inquiry import (
+    RelayIdentityProvider,
+    ServerExamination,
+    SourceExaminer,
+    SourceLoginParameters,
+)
 from kingbus.source.choice.mode_change import settings_for_new_session
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.keeper import SafetyRecorder, record_semi_sync_off_at_start
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
 from kingbus.source.monitor.lapses import AsyncCommitTracker
-from kingbus.source.monitor.monitor import Monitor
+from kingbus.source.monitor.monitor import SourceMonitor
 from kingbus.source.monitor.safety import should_keep_semi_sync_settings
-from kingbus.source.monitor.watch import SourceWatch, beside
+from kingbus.source.monitor.watch import SourceSettingsWatcher, run_with_background_task
 from kingbus.source.spare import SpareConnections
 from kingbus.source.status import AcknowledgedPosition, DumpProgress, SessionSnapshot
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import SessionOverError
-from kingbus.source.stream.pump import Pump
+from kingbus.source.stream.pump import BinlogDumpReader
 from kingbus.source.stream.semi_sync_exit import SemiSyncHandoff
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.choice import (
     REASON_FAILOVER,
     REASON_NAMED_BY_OPERATOR,
-    copy_with_next_number,
+    copy_with_next_revision,
     select_gtids_written_by,
 )
 from kingbus.state.command import downgrade_session, version_needed
-from kingbus.state.records import RECEIVE_TIMES_VERSION
+from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 
 _log = log.get_logger("receiver")
 
@@ -104,7 +113,7 @@ class ServerNotUsableError(KingbusError):
     unreachable or was rejected as a source. `decision` has the reason.
     """
 
-    def __init__(self, decision: Decision) -> None:
+    def __init__(self, decision: SourceDecision) -> None:
         super().__init__(decision.text, hint=decision.hint)
         self.decision = decision
 
@@ -119,19 +128,19 @@ class RetryPlan:
     """Whether to begin a new series of binlog files (an epoch), because the source has a different
     file under a name that the relay already stores.
     """
-    by_gtid: bool = False
+    resume_by_gtid_set: bool = False
     """Whether to request the dump by GTID set, because the source no longer has the relay's last
     file or cannot read further in it.
     """
-    broken_at: VisibleEnd | None = None
+    unreadable_binlog_position: ReadableBinlogEnd | None = None
     """The end of the relay's last complete transaction at the time when the source could not read
     further in its binlog file.
     """
-    head_of: str = ""
+    headerless_file_name: str = ""
     """The name of the last binlog file whose header events the relay lacked."""
-    needs_head: bool = False
-    """Whether the next binlog dump should fetch only the header events of the file `head_of`,
-    because the previous dump began in the middle of that file.
+    needs_file_header: bool = False
+    """Whether the next binlog dump should fetch only the header events of the file
+    `headerless_file_name`, because the previous dump began in the middle of that file.
     """
 
     def adapt_to_error(self, error: SourceError) -> bool:
@@ -143,26 +152,26 @@ class RetryPlan:
             _log.warning("a new epoch begins", reason=str(error))
             self.new_epoch = True
             return True
-        if isinstance(error, NextFileError):
+        if isinstance(error, UnusableFileTailError):
             _log.warning(
                 "skipping the unreadable end of the source's binlog file, and resuming by GTID set",
                 reason=str(error),
             )
-            self.by_gtid = True
+            self.resume_by_gtid_set = True
             return True
         if isinstance(error, UnknownFileError):
             _log.warning(
                 "the source lacks the relay's last binlog file, so resuming by GTID set",
                 reason=str(error),
             )
-            is_first = not self.by_gtid
-            self.by_gtid = True
+            is_first = not self.resume_by_gtid_set
+            self.resume_by_gtid_set = True
             return is_first
-        if isinstance(error, FileHeadReceivedError):
+        if isinstance(error, FirstEventsReceivedError):
             return True
         if isinstance(error, DumpStartsMidFileError):
-            is_another = error.file_name != self.head_of
-            self.head_of, self.needs_head = error.file_name, True
+            is_another = error.file_name != self.headerless_file_name
+            self.headerless_file_name, self.needs_file_header = error.file_name, True
             return is_another
         return False
 
@@ -170,12 +179,13 @@ class RetryPlan:
         """Record that the source has accepted the dump, so that the next session may resume by file
         and position again.
         """
-        self.by_gtid = False
+        self.resume_by_gtid_set = False
 
 
-class Sessions:
+class ReplicationSessionRunner:
     """Runs replication sessions with the source, one at a time. A session is one connection, from
-    the login to the end of its binlog dump. `facts` returns the current session's state.
+    the login to the end of its binlog dump. `get_session_snapshot` returns the current session's
+    state.
     """
 
     def __init__(
@@ -183,10 +193,10 @@ class Sessions:
         *,
         node: Node,
         relay: ChannelLog,
-        identity: Identity,
-        inquiry: Inquiry,
+        identity: RelayIdentityProvider,
+        inquiry: SourceExaminer,
         records: SourceRecords,
-        monitor: Monitor,
+        monitor: SourceMonitor,
         spare: SpareConnections,
         is_full: Callable[[], bool],
         lowest_version: Callable[[], int],
@@ -228,7 +238,8 @@ class Sessions:
         """The number of Raft proposals made by all finished sessions."""
         self._facts = SessionSnapshot()
         """The values of the current replication session that rarely change, such as the source's
-        address. The method `facts` adds the latest polls and the binlog dump's progress.
+        address. The method `get_session_snapshot` adds the latest polls and the binlog dump's
+        progress.
         """
         self._server: AddressMonitor | None = None
         """The record of logins and polls for the address of the latest replication session."""
@@ -236,7 +247,7 @@ class Sessions:
         """The time since which the session has been waiting for the source to answer its login and
         first queries.
         """
-        self._pump: Pump | None = None
+        self._pump: BinlogDumpReader | None = None
         """The object that reads the current dump, or None if no dump is running."""
 
     @property
@@ -260,16 +271,16 @@ class Sessions:
         pump = self._pump
         if pump is None or pump.acknowledger is None:
             return False
-        return pump.quiet_at is not None or pump.acknowledger.asked > 0
+        return pump.quiet_at is not None or pump.acknowledger.ack_request_count > 0
 
     @property
-    def skipped(self) -> tuple[str, int, int] | None:
+    def skipped_binlog_range(self) -> tuple[str, int, int] | None:
         """The file, start and end position of the transactions that the source has left out after
         the last event that it sent.
         """
-        return None if self._pump is None else self._pump.stream.skipped
+        return None if self._pump is None else self._pump.stream.trailing_skipped_range
 
-    def facts(self) -> SessionSnapshot:
+    def get_session_snapshot(self) -> SessionSnapshot:
         """Return a snapshot of the current replication session, including its latest polls and the
         progress of its dump.
         """
@@ -286,10 +297,10 @@ class Sessions:
         return replace(
             self._facts,
             unsent=unsent,
-            role_problem=self.following.problem,
-            lapse=self.lapses.last,
-            pulses=() if server is None else server.pulses,
-            lockout=None if server is None else server.lockout,
+            group_role_problem=self.following.problem,
+            unacknowledged_commits=self.lapses.last,
+            recent_source_polls=() if server is None else server.pulses,
+            login_lockout_problem=None if server is None else server.lockout,
             read_only=server is not None and server.read_only,
             silent_seconds=self.silent_seconds,
             dump=None if self._pump is None else _snapshot_dump_progress(self._pump),
@@ -304,18 +315,20 @@ class Sessions:
             self._facts = replace(self._facts, address=address)
             _log.info("connecting", source=address)
 
-        def context() -> Context:
+        def context() -> SourceDecisionContext:
             # Report the source as doubtful at best, because the relay is not connected to it now.
             # This allows a switch if a different server answers at the source's address.
             now = self._monitor.health(config)
-            return Context(
+            return SourceDecisionContext(
                 health="doubtful" if now == "working" else now,
-                resumes=self._will_resend_last_transaction(),
+                resumes_in_last_file=self._will_resend_last_transaction(),
             )
 
-        login = Login(config=config, address=address)
+        login = SourceLoginParameters(config=config, address=address)
         if config.semi_sync:
-            login = self._inquiry.add_spare_connection_fallback(login, self._spare.take)
+            login = self._inquiry.add_spare_connection_fallback(
+                login, self._spare.take_spare_connection
+            )
         self._asked_at = trio.current_time()
         try:
             examined, connection = await self._inquiry.examine_and_connect_for_dump(login, context)
@@ -325,10 +338,10 @@ class Sessions:
             raise ServerNotUsableError(examined.decision)
         info = examined.report.info
         assert info is not None
-        self._server = server = self._monitor.at(address)
+        self._server = server = self._monitor.get_address_monitor(address)
         try:
-            await self._take(config, connection, examined)
-            server.session_began(info)
+            await self._register_and_record_source(config, connection, examined)
+            server.reset_for_new_session(info)
             self._facts = replace(
                 self._facts,
                 is_encrypted=connection.is_encrypted,
@@ -337,7 +350,7 @@ class Sessions:
             )
             self._record_source_settings(info)
             word = await connection.request_semi_sync() if config.semi_sync else ""
-            self._facts = replace(self._facts, semi_sync_word=word)
+            self._facts = replace(self._facts, semi_sync_source_or_master=word)
             if config.semi_sync and not word:
                 _log.warning(
                     "the source does not support semi-sync; continuing without it", source=address
@@ -366,12 +379,12 @@ class Sessions:
 
     def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
         acknowledger = self._pump.acknowledger if self._pump is not None else None
-        has_semi_sync = acknowledger is not None and acknowledger.is_active
+        has_semi_sync = acknowledger is not None and acknowledger.has_semi_sync_headers
         # Keep the connection open for the next leader only on MySQL, because MariaDB starts the
         # next dump only after this one has ended.
         is_mysql = self._relay.state.flavor != MARIADB
         if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
-            self.handoff.begin(connection)
+            self.handoff.start_connection_handoff(connection)
         else:
             connection.close()
 
@@ -380,12 +393,12 @@ class Sessions:
         transaction.
         """
         state = self._relay.state
-        if state.accepted_gap or self.retry.new_epoch or self.retry.by_gtid:
+        if state.accepted_gap or self.retry.new_epoch or self.retry.resume_by_gtid_set:
             return False
         return state.resume_point().last_transaction is not None
 
-    async def _take(
-        self, config: SourceConfig, connection: SourceConnection, examined: ExaminationResult
+    async def _register_and_record_source(
+        self, config: SourceConfig, connection: SourceConnection, examined: ServerExamination
     ) -> None:
         """Register at the server as a replica, and store the choice of this server as the
         source.
@@ -396,14 +409,16 @@ class Sessions:
         server_id, server_uuid = self._identity_at_source(config)
         await connection.introduce(replica_uuid=server_uuid)
         # COM_REGISTER_SLAVE hangs while a GRANT or similar statement waits for semi-sync. A spare
-        # connection is used in just that situation, so skip the registration on it; `SourceWatch`
-        # registers later.
+        # connection is used in just that situation, so skip the registration on it;
+        # `SourceSettingsWatcher` registers later.
         if not connection.is_spare:
             with trio.move_on_after(REGISTER_SECONDS_MAX if self._spare.is_ready else math.inf):
                 await connection.register(server_id=server_id, host=host, port=port)
             if connection.registered is None:
                 raise SourceBusyError(f"{info.address}: no answer to the relay's registration")
-        await self._records.follow(examined.known, examined.report, examined.decision)
+        await self._records.record_server_as_source(
+            examined.relay_source_state, examined.report, examined.decision
+        )
         self._inquiry.binlog_size = info.max_binlog_size
         if examined.decision.action == "change":
             _log.warning(
@@ -420,20 +435,28 @@ class Sessions:
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
     def _recheck_source_decision(
-        self, login: Login, examined: ExaminationResult, context: Context
+        self,
+        login: SourceLoginParameters,
+        examined: ServerExamination,
+        context: SourceDecisionContext,
     ) -> None:
         """Decide again whether to replicate from the server, if the relay has gained transactions
         since the first decision.
 
         That happens when Raft log entries of an earlier session are applied in between.
         """
-        if examined.known.is_empty or self._inquiry.needed() == examined.known.needed:
+        if (
+            examined.relay_source_state.is_empty
+            or self._inquiry.required_gtids() == examined.relay_source_state.required_gtids
+        ):
             return
         known = replace(
-            self._inquiry.known(login), choice=examined.known.choice, source=examined.known.source
+            self._inquiry.collect_relay_source_state(login),
+            choice=examined.relay_source_state.choice,
+            source=examined.relay_source_state.source,
         )
-        decision = decide(known, replace(examined.report, proof=None), context)
-        if not decision.pulls:
+        decision = decide_source_action(known, replace(examined.report, proof=None), context)
+        if not decision.allows_replication:
             raise ServerNotUsableError(decision)
 
     async def _begin_session(self, config: SourceConfig, info: SourceInfo) -> int:
@@ -484,7 +507,7 @@ class Sessions:
                 {} if replaces_group else stored_replication_group(config, known),
                 found_by=config.addresses[0],
             ),
-            mode=config.mode or GTID,
+            mode=config.mode or GTID_MODE,
             gtid_mode=info.gtid_mode.upper(),
         )
         if self._lowest_version() < version_needed(Command(receiver_session=proposed)):
@@ -496,7 +519,7 @@ class Sessions:
                 "the Raft log refused to start a new replication session with the source"
             )
         self.retry.new_epoch = False
-        self._records.session_began()
+        self._records.mark_source_choice_used()
         return session
 
     async def _request_and_read_dump(
@@ -510,16 +533,16 @@ class Sessions:
         point = self._relay.state.resume_point()
         assert point.session == session
         assert self._server is not None
-        if self.retry.by_gtid:
-            point = by_gtid(point)
+        if self.retry.resume_by_gtid_set:
+            point = to_gtid_resume_point(point)
         point = clamp_resume_point_to_4gib(point, info.version, info.flavor)
-        head_only, self.retry.needs_head = self.retry.needs_head, False
+        head_only, self.retry.needs_file_header = self.retry.needs_file_header, False
         if head_only:
-            point, first_file = resume_point_for_file_start(point), self.retry.head_of
+            point, first_file = resume_point_for_file_start(point), self.retry.headerless_file_name
         stream = TimestampedIngestStream(
             point,
             clock=self._clock,
-            is_understood=lambda: self._lowest_version() >= RECEIVE_TIMES_VERSION,
+            is_understood=lambda: self._lowest_version() >= MIN_VERSION_FOR_RECEIVE_TIMES,
             clock_difference=self._facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
             batch_bytes=self._batch_bytes,
@@ -528,7 +551,9 @@ class Sessions:
         )
         server_id, server_uuid = self._identity_at_source(config)
         if head_only:
-            command, body = dump_from_file_start_command(self.retry.head_of, server_id=server_id)
+            command, body = dump_from_file_start_command(
+                self.retry.headerless_file_name, server_id=server_id
+            )
         else:
             had = mariadb_start_gtid_position(point) if info.flavor == MARIADB else None
             # Send no GTID position when starting at a named file, because MariaDB would then ignore
@@ -549,7 +574,7 @@ class Sessions:
             file=point.file_name or first_file,
             position=point.dump_position,
         )
-        self._pump = Pump(
+        self._pump = BinlogDumpReader(
             connection,
             stream,
             node=self._node,
@@ -566,9 +591,13 @@ class Sessions:
         self._record_semi_sync_state(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
         keeper = SafetyRecorder(
-            self._records, config, facts=self.facts, clock=self._clock, is_on=info.semi_sync
+            self._records,
+            config,
+            facts=self.get_session_snapshot,
+            clock=self._clock,
+            is_on=info.semi_sync,
         )
-        watch = SourceWatch(
+        watch = SourceSettingsWatcher(
             partial(self._open_second_connection, config, info),
             monitor=self._server,
             node=self._node,
@@ -578,14 +607,14 @@ class Sessions:
             lowest_version=self._lowest_version,
             changed=self._record_source_settings,
             pulsed=partial(self._handle_poll, config, info, keeper),
-            asked=lambda: 0 if acknowledger is None else acknowledger.asked,
-            follow=lambda group: self._follow(config, group),
+            asked=lambda: 0 if acknowledger is None else acknowledger.ack_request_count,
+            follow=lambda group: self._switch_group_member_if_needed(config, group),
             identity=(server_id, server_uuid),
             registered=connection.registered,
             reported=lambda: self._identity.reported(info.address),
         )
         try:
-            await beside(self._pump.run, watch.run)
+            await run_with_background_task(self._pump.run, watch.run)
         except SourceLostTailError as error:
             if not point.gtid_mode or not point.by_position:
                 raise
@@ -593,15 +622,15 @@ class Sessions:
             # match. Treat it as a different file, so that the next session compares the
             # transactions' content.
             raise DifferentFileError(str(error)) from error
-        except (BrokenFileError, HalfTransactionError) as error:
+        except (BrokenFileError, TruncatedTransactionError) as error:
             reached = self._relay.state.visible
             # A dump by position never gets past the point at which the source crashed, so retry by
             # GTID set.
-            self.retry.by_gtid = point.gtid_mode
-            if not point.gtid_mode or reached == self.retry.broken_at:
+            self.retry.resume_by_gtid_set = point.gtid_mode
+            if not point.gtid_mode or reached == self.retry.unreadable_binlog_position:
                 raise
-            self.retry.broken_at = reached
-            raise NextFileError(str(error)) from error
+            self.retry.unreadable_binlog_position = reached
+            raise UnusableFileTailError(str(error)) from error
         except AnonymousTransactionError as error:
             if self._relay.state.is_empty or config.mode == POSITION_MODE:
                 raise
@@ -609,7 +638,7 @@ class Sessions:
             # Record that as a divergence now, because no trace of it remains once the source purges
             # the binlog file.
             raise HistoryDiffersError(
-                differing(info, Difference.WITHOUT_GTIDS, GtidSet())
+                differing(info, DivergenceKind.WITHOUT_GTIDS, GtidSet())
             ) from error
         except SourceError as error:
             if point.gtid_mode:
@@ -620,7 +649,11 @@ class Sessions:
         self, config: SourceConfig, info: SourceInfo
     ) -> SourceConnection:
         """Open another connection to the server of the current session."""
-        return (await self._inquiry.reach(Login(config=config, address=info.address), info))[0]
+        return (
+            await self._inquiry.reach(
+                SourceLoginParameters(config=config, address=info.address), info
+            )
+        )[0]
 
     async def _handle_poll(
         self, config: SourceConfig, info: SourceInfo, keeper: SafetyRecorder, pulse: SourcePoll
@@ -632,20 +665,24 @@ class Sessions:
             self._record_semi_sync_state(is_on=pulse.semi_sync.is_enabled)
             if config.semi_sync and not pulse.read_only:
                 counter, now = pulse.semi_sync.unacknowledged, trio.current_time()
-                if lapse := self.lapses.note(self.address, info.server_uuid, counter, now):
+                if lapse := self.lapses.record_counter_reading(
+                    self.address, info.server_uuid, counter, now
+                ):
                     _log.warning(str(lapse), **self._named)
             choice = self._records.choice(config)
             is_kept = should_keep_semi_sync_settings(
                 choice, is_read_only=pulse.read_only, is_enabled=pulse.semi_sync.is_enabled
             )
             if not is_kept and dict(choice.semi_sync) != pulse.semi_sync.settings:
-                choice = copy_with_next_number(choice)
+                choice = copy_with_next_revision(choice)
                 choice.ClearField("semi_sync")
                 choice.semi_sync.update(pulse.semi_sync.settings)
-                await self._records.choose(choice)
-        await keeper.note()
+                await self._records.store_source_choice(choice)
+        await keeper.record_latest_poll()
 
-    async def _follow(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
+    async def _switch_group_member_if_needed(
+        self, config: SourceConfig, group: ReplicationGroup | None
+    ) -> None:
         """If the source lacks the wanted role in its replication group (primary or secondary),
         raise SwitchGroupMemberError to switch to a member that has the role. Log a warning if no
         such member is usable.
@@ -668,22 +705,24 @@ class Sessions:
             for warning in warnings:
                 _log.warning(warning, source=self.address, **self._named)
         self._facts = replace(
-            self._facts, warnings=warnings, source_keeps_seconds=reported.keeps_seconds
+            self._facts, warnings=warnings, source_keeps_seconds=reported.binlog_retention_seconds
         )
 
 
-def _snapshot_dump_progress(pump: Pump) -> DumpProgress:
+def _snapshot_dump_progress(pump: BinlogDumpReader) -> DumpProgress:
     acknowledger, acknowledged = pump.acknowledger, None
     if acknowledger is not None:
         acknowledged = AcknowledgedPosition(
-            is_used=acknowledger.is_used,
+            source_waits_for_acks=acknowledger.source_waits_for_acks,
             file=acknowledger.file_name,
             position=acknowledger.position,
         )
     return DumpProgress(
-        quiet_seconds=None if pump.quiet_at is None else trio.current_time() - pump.quiet_at,
+        seconds_since_idle_heartbeat=None
+        if pump.quiet_at is None
+        else trio.current_time() - pump.quiet_at,
         is_behind=pump.is_behind,
         last_event_time=pump.stream.last_event_time,
-        acknowledged=acknowledged,
+        acknowledged_position=acknowledged,
         incident=pump.stream.incident,
     )

@@ -3,7 +3,7 @@
 A CREATE USER or GRANT that waits for the relay holds the lock that all logins need, so no privilege
 lets a new leader in. Every voter therefore logs in beforehand. The spare connections also serve at
 a full source whose reserved connection is taken, or which the relay's account may not use. They
-never keep the reserved connection themselves; see `Inquiry.connect`.
+never keep the reserved connection themselves; see `SourceExaminer.connect`.
 
 A session still tries a new login first, since only that shows where the address leads now.
 """
@@ -24,15 +24,15 @@ from kingbus.problems import TAKEOVER_UNREADY_CODE, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import (
+    ReplicationImpossibleError,
     SourcePrivilegeError,
     SourceRefusedError,
-    SourceUnfitError,
     SourceUnreachableError,
 )
 from kingbus.servers.server_info import SpareAccount
-from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.login_check import LoginCheck
+from kingbus.source.monitor.login_check import LoginRetryState
 from kingbus.source.monitor.restarts import RestartDetector, ServerProcess
 
 _log = log.get_logger("receiver")
@@ -42,8 +42,8 @@ SPARE_CONNECTIONS_PER_VOTER: Final = 2
 for the binlog dump, and one to compare the last transaction first.
 """
 CONNECTIONS_NEEDED_BY_LEADER: Final = 3
-"""The number of connections that the leader needs at the source: for the dump, for `SourceWatch`,
-and for the monitor's polls.
+"""The number of connections that the leader needs at the source: for the dump, for
+`SourceSettingsWatcher`, and for the monitor's polls.
 """
 PING_INTERVAL_SECONDS: Final = 1.0
 PING_TIMEOUT_SECONDS: Final = 3.0
@@ -78,16 +78,17 @@ def count_allowed_spare_connections(connections_max: int, voters: int) -> int:
 @dataclass(slots=True, eq=False)
 class _SpareConnection:
     connection: SourceConnection
-    scope: trio.CancelScope
+    ping_cancel_scope: trio.CancelScope
     account: SpareAccount
     process: ServerProcess
-    asked_at: float | None = None
+    ping_sent_at: float | None = None
     """The time at which the unanswered ping was sent, or None if no ping is pending."""
 
     @property
     def is_silent(self) -> bool:
         return (
-            self.asked_at is not None and trio.current_time() - self.asked_at > PING_TIMEOUT_SECONDS
+            self.ping_sent_at is not None
+            and trio.current_time() - self.ping_sent_at > PING_TIMEOUT_SECONDS
         )
 
 
@@ -99,7 +100,7 @@ class SpareConnections:
         *,
         relay: ChannelLog,
         records: SourceRecords,
-        inquiry: Inquiry,
+        inquiry: SourceExaminer,
         counts: metrics.ReceiverMetrics,
     ) -> None:
         self._relay = relay
@@ -121,10 +122,10 @@ class SpareConnections:
     @property
     def is_ready(self) -> bool:
         """Whether this node could begin a dump without logging in."""
-        return self.answering > 0
+        return self.responsive_connection_count > 0
 
     @property
-    def answering(self) -> int:
+    def responsive_connection_count(self) -> int:
         """The number of spare connections that have answered recently."""
         return sum(not each.is_silent for each in self._held)
 
@@ -159,14 +160,14 @@ class SpareConnections:
             await self._changed.wait()
         return None
 
-    async def take(self) -> SourceConnection | None:
+    async def take_spare_connection(self) -> SourceConnection | None:
         """Hand over a spare connection to the chosen source, or return None if there is none. The
         caller must close the connection.
 
         This method waits while all connections have a ping outstanding.
         """
         while self._has_connections_to_source():
-            if idle := next((each for each in self._held if each.asked_at is None), None):
+            if idle := next((each for each in self._held if each.ping_sent_at is None), None):
                 self._remove_spare_connection(idle)
                 return idle.connection
             await self._changed.wait()
@@ -175,7 +176,7 @@ class SpareConnections:
     def _remove_spare_connection(self, held: _SpareConnection) -> None:
         self._held.remove(held)
         self._gauge.set(len(self._held))
-        held.scope.cancel()
+        held.ping_cancel_scope.cancel()
         self._changed.notify()
 
     def problems(self, channel: str) -> Iterator[Problem]:
@@ -187,12 +188,14 @@ class SpareConnections:
             return
         source = f"the source of channel {channel}" if channel else "the source"
         if (
-            self.answering < SPARE_CONNECTIONS_PER_VOTER
+            self.responsive_connection_count < SPARE_CONNECTIONS_PER_VOTER
             and trio.current_time() - self._complete_at > SHORTAGE_REPORT_DELAY_SECONDS
         ):
             reason = f"it lacks spare connections ({failure or 'no answer'})"
             action = (
-                failure.hint if isinstance(failure, SourceUnfitError | SourcePrivilegeError) else ""
+                failure.hint
+                if isinstance(failure, ReplicationImpossibleError | SourcePrivilegeError)
+                else ""
             )
         elif name := self._find_role_dependent_account():
             reason = "its privilege comes from a role, which a waiting DROP USER locks"
@@ -203,7 +206,9 @@ class SpareConnections:
         yield Problem(code=TAKEOVER_UNREADY_CODE, text=text, action=action)
 
     def _find_role_dependent_account(self) -> str:
-        return next((each.account.name for each in self._held if each.account.needs_role), "")
+        return next(
+            (each.account.name for each in self._held if each.account.needs_role_to_replicate), ""
+        )
 
     def _connection_settings_key(self) -> tuple[object, ...] | None:
         """Return the settings for which the spare connections are valid, or None if no spares are
@@ -243,7 +248,10 @@ class SpareConnections:
                 if self._kept_for is not None:
                     nursery.start_soon(self._replenish_connections, nursery, voters, has_caught_up)
                 while target() == self._kept_for:
-                    if self.answering >= SPARE_CONNECTIONS_PER_VOTER or not has_caught_up():
+                    if (
+                        self.responsive_connection_count >= SPARE_CONNECTIONS_PER_VOTER
+                        or not has_caught_up()
+                    ):
                         self._complete_at, self._failure = trio.current_time(), None
                     with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
                         await changed().wait()
@@ -256,26 +264,30 @@ class SpareConnections:
         its privileges need to be checked again.
         """
         while (config := self._relay.state.source_config) is not None:
-            check = LoginCheck(retry_seconds=REFUSED_LOGIN_PAUSE_SECONDS, privilege_at=math.inf)
+            check = LoginRetryState(
+                retry_seconds=REFUSED_LOGIN_PAUSE_SECONDS, next_privilege_check_time=math.inf
+            )
             renew_at = trio.current_time()
             while config is self._relay.state.source_config:
                 now = trio.current_time()
                 is_renewed = now >= renew_at and bool(self._find_role_dependent_account())
-                is_due = is_renewed or self.answering < SPARE_CONNECTIONS_PER_VOTER
+                is_due = (
+                    is_renewed or self.responsive_connection_count < SPARE_CONNECTIONS_PER_VOTER
+                )
                 if not is_due or now < check.retry_at or not has_caught_up():
                     await trio.sleep_until(next_aligned_time(RECONNECT_PAUSE_SECONDS / 2))
                 elif held := await self._try_opening_spare_connection(config, check, voters() or 1):
-                    if held.account.needs_role:
+                    if held.account.needs_role_to_replicate:
                         renew_at = now + SHORTAGE_REPORT_DELAY_SECONDS
                     self._held.append(held)
                     self._gauge.set(len(self._held))
-                    nursery.start_soon(self._keep, held)
+                    nursery.start_soon(self._keep_connection_alive, held)
                     if len(self._held) > SPARE_CONNECTIONS_PER_VOTER:
-                        max(self._held, key=lambda each: each.is_silent).scope.cancel()
+                        max(self._held, key=lambda each: each.is_silent).ping_cancel_scope.cancel()
                         await self._changed.wait()
 
     async def _try_opening_spare_connection(
-        self, config: SourceConfig, check: LoginCheck, voters: int
+        self, config: SourceConfig, check: LoginRetryState, voters: int
     ) -> _SpareConnection | None:
         """Try once to open a spare connection. On failure, return None and set the time of the next
         attempt in `check`.
@@ -287,31 +299,34 @@ class SpareConnections:
                 _log.info("no spare connection to the source", reason=str(error))
             self._failure, now = error, trio.current_time()
             if isinstance(error, SourceRefusedError):
-                check.refused(error, now)
+                check.record_refused_login(error, now)
             else:
                 is_passing = isinstance(error, SourceUnreachableError)
                 check.retry_at = now + (
                     RECONNECT_PAUSE_SECONDS if is_passing else SHORTAGE_REPORT_DELAY_SECONDS
                 )
             return None
-        check.accepted(trio.current_time(), with_privilege=False)
+        check.record_successful_login(trio.current_time(), with_privilege=False)
         return held
 
     async def _open_spare_connection(self, config: SourceConfig, voters: int) -> _SpareConnection:
         choice = self._records.choice(config)
-        login = Login(config=config, address=choice.address)
+        login = SourceLoginParameters(config=config, address=choice.address)
         await self._inquiry.check_privilege(login)
-        connection, info = await self._inquiry.open(login)
+        connection, info = await self._inquiry.connect_and_query_info(login)
         try:
             if info.server_uuid.lower() != choice.server_uuid:
                 raise SourceUnreachableError(
                     f"{choice.address} leads to another server than the recorded source"
                 )
-            process = await self._restarts.identify(login, connection)
+            process = await self._restarts.identify_server_process(login, connection)
             account = await connection.prepare_as_spare()
             allowed = count_allowed_spare_connections(account.connections_max, voters)
-            if allowed < SPARE_CONNECTIONS_PER_VOTER and self.answering >= allowed:
-                raise SourceUnfitError(
+            if (
+                allowed < SPARE_CONNECTIONS_PER_VOTER
+                and self.responsive_connection_count >= allowed
+            ):
+                raise ReplicationImpossibleError(
                     f"user {config.user!r} may have only {account.connections_max} connections",
                     hint=f"at the source: ALTER USER {account.name} WITH MAX_USER_CONNECTIONS "
                     f"{CONNECTIONS_NEEDED_BY_LEADER + (SPARE_CONNECTIONS_PER_VOTER + 1) * voters}",
@@ -321,19 +336,19 @@ class SpareConnections:
             raise
         return _SpareConnection(connection, trio.CancelScope(), account, process)
 
-    async def _keep(self, held: _SpareConnection) -> None:
+    async def _keep_connection_alive(self, held: _SpareConnection) -> None:
         """Ping a spare connection until it is taken, replaced or lost.
 
         A silent connection is kept, because once the network is back, it may be the only way to
         reach the source.
         """
         try:
-            with held.scope:
+            with held.ping_cancel_scope:
                 while held in self._held:
-                    held.asked_at = trio.current_time()
+                    held.ping_sent_at = trio.current_time()
                     self._is_read_only = await held.connection.ping()
                     self.process = held.process
-                    held.asked_at, self._answered_at = None, trio.current_time()
+                    held.ping_sent_at, self._answered_at = None, trio.current_time()
                     self._changed.notify()
                     with trio.move_on_at(next_aligned_time(PING_INTERVAL_SECONDS)):
                         await self._ping_wanted.wait()

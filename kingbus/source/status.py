@@ -15,7 +15,7 @@ from kingbus.servers.semi_sync import (
     weak_settings_problem,
 )
 from kingbus.servers.server_info import SourcePoll
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.monitor.lapses import UnacknowledgedCommits, missing_replicas_problem
 from kingbus.source.monitor.safety import are_commits_held_back
 from kingbus.source.monitor.stalls import (
@@ -34,17 +34,18 @@ RECENT_HEARTBEAT_SECONDS: Final = 2.0
 class ReceiverStatus:
     """The receiver's status, for `/binlog/syncer/status`.
 
-    `address` is the chosen source's address, and `code` and `hint` come from the last decision
-    about that source. While the status is `running`, `error` names settings that keep transactions
-    from reaching the relay.
+    `address` is the chosen source's address, and `decision_code` and `hint` come from the last
+    decision about that source. While the status is `running`, `error` names settings that keep
+    transactions from reaching the relay.
 
     `commits_are_safe` is None without semi-sync, and while the answer is unknown.
-    `semi_sync_active` says whether the source waits for acknowledgements. `acknowledged` is the
-    last acknowledged file and position of this session, empty if there is none.
+    `semi_sync_active` says whether the source waits for acknowledgements. `acknowledged_position`
+    is the last acknowledged file and position of this session, empty if there is none.
 
-    The relay has everything that the source committed up to `received_until` by the source's clock;
-    None if unknown. That clock was `clock_difference` seconds ahead when the session began. The
-    source keeps closed files for `source_keeps_seconds`; 0 means forever or unknown.
+    The relay has everything that the source committed up to `received_until_source_time` by the
+    source's clock; None if unknown. That clock was `clock_difference` seconds ahead when the
+    session began. The source keeps closed files for `source_keeps_seconds`; 0 means forever or
+    unknown.
     """
 
     status: str
@@ -54,38 +55,38 @@ class ReceiverStatus:
     address: str = ""
     seconds_behind_source: int | None = None
     semi_sync_active: bool = False
-    acknowledged: tuple[str, int] = ("", 0)
-    received_until: float | None = None
+    acknowledged_position: tuple[str, int] = ("", 0)
+    received_until_source_time: float | None = None
     clock_difference: float | None = None
     source_keeps_seconds: int = 0
     is_encrypted: bool | None = None
-    code: str = ""
+    decision_code: str = ""
     hint: str = ""
     choice: SourceChoice | None = None
     problems: tuple[Problem, ...] = ()
     commits_are_safe: bool | None = None
-    lapse: UnacknowledgedCommits | None = None
+    unacknowledged_commits: UnacknowledgedCommits | None = None
     """The latest commits that the source confirmed without a semi-sync acknowledgement, as seen by
     the current leader, or None if there were none.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class ReplicationAttemptResult:
     """The result of the receiver's last attempt to pull from the source."""
 
     status: str = "stopped"
     error: str = ""
-    code: Code | None = None
+    decision_code: SourceDecisionCode | None = None
     """The reason code of the last decision on whether to replicate from the current source, such as
     `unreachable`, or None if there is no decision.
     """
     hint: str = ""
-    fault: str = ""
+    problem_code: str = ""
     """The specific problem code of the error, as listed in `health.table`, or "" if the error has
     none.
     """
-    stop: Problem | None = None
+    divergence_problem: Problem | None = None
     """The problem to report if replication stopped because the source's transactions have diverged
     from the relay's, and otherwise None.
     """
@@ -97,11 +98,11 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcknowledgedPosition:
-    """The last file and position that the relay has acknowledged. `is_used` says whether the source
-    waits for acknowledgements.
+    """The last file and position that the relay has acknowledged. `source_waits_for_acks` says
+    whether the source waits for acknowledgements.
     """
 
-    is_used: bool
+    source_waits_for_acks: bool
     file: str
     position: int
 
@@ -110,13 +111,13 @@ class AcknowledgedPosition:
 class DumpProgress:
     """The progress of a dump at one moment."""
 
-    quiet_seconds: float | None = None
+    seconds_since_idle_heartbeat: float | None = None
     """The seconds since the source last signalled that it had nothing more to send, or None if it
     has not done so.
     """
     is_behind: bool = False
     last_event_time: float = 0
-    acknowledged: AcknowledgedPosition | None = None
+    acknowledged_position: AcknowledgedPosition | None = None
     """The last acknowledged position, or None without semi-sync."""
     incident: str = ""
     """The position of the last INCIDENT event in this dump, or ""."""
@@ -132,7 +133,7 @@ class SessionSnapshot:
     """The address of the source from which the relay is replicating, or to which it last tried to
     connect.
     """
-    semi_sync_word: str = ""
+    semi_sync_source_or_master: str = ""
     """The word in the names of the source's semi-sync variables, `master` or `source`. It is ""
     without the plugin.
     """
@@ -144,16 +145,16 @@ class SessionSnapshot:
     """How long the source keeps closed binlog files. 0 means forever or unknown."""
     warnings: tuple[str, ...] = ()
     """A warning for each setting of the source that keeps transactions from reaching the relay."""
-    role_problem: str = ""
+    group_role_problem: str = ""
     """Why the relay could not switch to a member of the source's replication group with the wanted
     role (primary or secondary), or "".
     """
-    lapse: UnacknowledgedCommits | None = None
-    lockout: Problem | None = None
+    unacknowledged_commits: UnacknowledgedCommits | None = None
+    login_lockout_problem: Problem | None = None
     """The problem to report if the relay's MySQL account may not use the connection that the source
     reserves for administrators, or None.
     """
-    pulses: tuple[SourcePoll, ...] = ()
+    recent_source_polls: tuple[SourcePoll, ...] = ()
     """The last few polls of the source's semi-sync and read-only state, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
     """The transactions that the source was writing to its binary log at the last poll, and that the
@@ -181,12 +182,12 @@ class StatusContext:
     wants_semi_sync: bool = False
     problems: Sequence[Problem] = ()
     """The problems that polling has found at the source and the other known database servers."""
-    reasons: Sequence[str] = ()
+    server_rejection_reasons: Sequence[str] = ()
     """Why the relay does not pull from each of the other servers that answer."""
 
 
 def derive_receiver_status(
-    outcome: Outcome, session: SessionSnapshot, around: StatusContext
+    outcome: ReplicationAttemptResult, session: SessionSnapshot, around: StatusContext
 ) -> ReceiverStatus:
     """Build the receiver's status for `kingbus source status` from its last connection attempt and
     its current session.
@@ -199,21 +200,21 @@ def derive_receiver_status(
         is_safe, broken = assess_semi_sync_guarantee(session) if is_running else (False, None)
         weak, lockout = _weak_settings_problem(session), _find_login_lockout_problem(session)
     elif is_running:
-        broken = missing_replicas_problem(session.address, session.pulses)
+        broken = missing_replicas_problem(session.address, session.recent_source_polls)
     stalled = (
         _find_waiting_commits_problem(session, around)
         if is_running and not are_commits_held_back(broken)
         else None
     )
     error = _error_text(outcome, session, around) or _format_running_warnings(outcome, session)
-    acknowledged = session.dump.acknowledged if session.dump is not None else None
-    quiet = quiet_at(outcome, session, around.now)
+    acknowledged = session.dump.acknowledged_position if session.dump is not None else None
+    quiet = last_idle_heartbeat_time(outcome, session, around.now)
     return ReceiverStatus(
         status=outcome.status,
         error=error,
         error_code=_error_code(outcome, session) if error else "",
         address="" if choice is None else choice.address,
-        code="" if outcome.code is None else outcome.code.value,
+        decision_code="" if outcome.decision_code is None else outcome.decision_code.value,
         hint=add_channel_option(outcome.hint, channel) if outcome.status == "error" else "",
         choice=choice,
         problems=tuple(
@@ -225,7 +226,7 @@ def derive_receiver_status(
             for problem in (
                 stalled,
                 *around.problems,
-                outcome.stop,
+                outcome.divergence_problem,
                 broken,
                 weak,
                 lockout,
@@ -234,30 +235,34 @@ def derive_receiver_status(
             if problem is not None
         ),
         commits_are_safe=is_safe,
-        lapse=session.lapse,
+        unacknowledged_commits=session.unacknowledged_commits,
         seconds_behind_source=seconds_behind(outcome, session, around.now),
-        semi_sync_active=acknowledged is not None and acknowledged.is_used,
-        acknowledged=("", 0)
+        semi_sync_active=acknowledged is not None and acknowledged.source_waits_for_acks,
+        acknowledged_position=("", 0)
         if acknowledged is None
         else (acknowledged.file, acknowledged.position),
-        received_until=None if quiet is None else quiet + session.clock_difference,
+        received_until_source_time=None if quiet is None else quiet + session.clock_difference,
         clock_difference=session.clock_difference if is_running else None,
         is_encrypted=session.is_encrypted if is_running else None,
         source_keeps_seconds=session.source_keeps_seconds,
     )
 
 
-def quiet_at(outcome: Outcome, session: SessionSnapshot, now: float) -> float | None:
+def last_idle_heartbeat_time(
+    outcome: ReplicationAttemptResult, session: SessionSnapshot, now: float
+) -> float | None:
     """Return the time at which the source last signalled that it had nothing more to send, or None
     if unknown.
     """
     dump = session.dump
-    if not outcome.is_running or dump is None or dump.quiet_seconds is None:
+    if not outcome.is_running or dump is None or dump.seconds_since_idle_heartbeat is None:
         return None
-    return now - dump.quiet_seconds
+    return now - dump.seconds_since_idle_heartbeat
 
 
-def seconds_behind(outcome: Outcome, session: SessionSnapshot, now: float) -> int | None:
+def seconds_behind(
+    outcome: ReplicationAttemptResult, session: SessionSnapshot, now: float
+) -> int | None:
     """Return the age of the oldest transaction that the relay lacks, or None if the receiver is not
     pulling.
     """
@@ -276,43 +281,48 @@ def compute_relay_lag_seconds(session: SessionSnapshot, now: float) -> int | Non
     age = now + session.clock_difference - dump.last_event_time
     # Cap the lag at the age of the last idle heartbeat, because any missing transaction is newer
     # than that.
-    if dump.quiet_seconds is not None:
-        age = min(age, dump.quiet_seconds)
+    if dump.seconds_since_idle_heartbeat is not None:
+        age = min(age, dump.seconds_since_idle_heartbeat)
     return max(0, math.floor(age))
 
 
-def _error_code(outcome: Outcome, session: SessionSnapshot) -> str:
+def _error_code(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> str:
     if outcome.is_running:
-        return "source-role" if session.role_problem else "source-setting"
+        return "source-role" if session.group_role_problem else "source-setting"
     if outcome.status == "connecting":
         return "source-unreachable"
-    if outcome.stop is not None:
-        return outcome.stop.code
-    is_unreachable = outcome.code == Code.UNREACHABLE
-    return outcome.fault or ("source-unreachable" if is_unreachable else "source-error")
+    if outcome.divergence_problem is not None:
+        return outcome.divergence_problem.code
+    is_unreachable = outcome.decision_code == SourceDecisionCode.UNREACHABLE
+    return outcome.problem_code or ("source-unreachable" if is_unreachable else "source-error")
 
 
-def _format_running_warnings(outcome: Outcome, session: SessionSnapshot) -> str:
+def _format_running_warnings(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> str:
     """Return the warnings that an operator should see even though events are arriving."""
-    found = (*session.warnings, session.role_problem)
+    found = (*session.warnings, session.group_role_problem)
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
 
-def _error_text(outcome: Outcome, session: SessionSnapshot, around: StatusContext) -> str:
+def _error_text(
+    outcome: ReplicationAttemptResult, session: SessionSnapshot, around: StatusContext
+) -> str:
     """Return the status text that explains why no binlog events arrive from the source. A silent
     source is reported after a few seconds, although its connection only times out after a minute.
     """
     text = outcome.error
-    if outcome.status != "connecting" and outcome.code not in {Code.UNREACHABLE, Code.CUT_OFF}:
+    if outcome.status != "connecting" and outcome.decision_code not in {
+        SourceDecisionCode.UNREACHABLE,
+        SourceDecisionCode.CUT_OFF,
+    }:
         return text
     if not text and session.silent_seconds >= around.silent_seconds_max:
         text = f"{session.address}: no answer for {session.silent_seconds:.0f} s"
-    return "; ".join([text, *around.reasons]) if text else ""
+    return "; ".join([text, *around.server_rejection_reasons]) if text else ""
 
 
 def _has_recent_idle_heartbeat(session: SessionSnapshot) -> bool:
     """Tell whether the source has just said that it has nothing more than the relay has stored."""
-    quiet = None if session.dump is None else session.dump.quiet_seconds
+    quiet = None if session.dump is None else session.dump.seconds_since_idle_heartbeat
     return quiet is not None and quiet < RECENT_HEARTBEAT_SECONDS
 
 
@@ -321,7 +331,10 @@ def _find_waiting_commits_problem(
 ) -> Problem | None:
     unsent = session.unsent if _has_recent_idle_heartbeat(session) else GtidSet()
     return diagnose_waiting_commits(
-        session.address, session.pulses, acknowledges=around.wants_semi_sync, unsent=unsent
+        session.address,
+        session.recent_source_polls,
+        acknowledges=around.wants_semi_sync,
+        unsent=unsent,
     )
 
 
@@ -367,16 +380,16 @@ def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, P
     """Return whether a commit that the source confirms now is safe in the relay (None if unknown),
     and the problem if it is not.
     """
-    dump, pulses, address = session.dump, session.pulses[-2:], session.address
-    if dump is None or dump.acknowledged is None:
+    dump, pulses, address = session.dump, session.recent_source_polls[-2:], session.address
+    if dump is None or dump.acknowledged_position is None:
         return False, None
     if session.read_only:
         # Report the guarantee as unknown, because a read-only server confirms no commits.
         return None, None
     if not pulses:
-        if dump.acknowledged.is_used:
+        if dump.acknowledged_position.source_waits_for_acks:
             return None, None
-        word = session.semi_sync_word
+        word = session.semi_sync_source_or_master
         switched_off = SemiSync(word=word, settings={}) if word else None
         return False, unsafe_commits_problem(address, switched_off, others=0)
     # Take the lower count of semi-sync replicas from two polls, because the previous leader's dump
@@ -384,31 +397,35 @@ def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, P
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
     broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
-    if _has_recent_idle_heartbeat(session) and dump.acknowledged.position:
-        broken = detect_lost_acknowledgements(address, session.pulses) or broken
+    if _has_recent_idle_heartbeat(session) and dump.acknowledged_position.position:
+        broken = detect_lost_acknowledgements(address, session.recent_source_polls) or broken
     # Report the guarantee as unknown while commits are stuck, because an acknowledgement may have
     # been lost.
     if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
         return None, None
-    return broken is None and dump.acknowledged.is_used, broken
+    return broken is None and dump.acknowledged_position.source_waits_for_acks, broken
 
 
 def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
     """Report that the relay could not log in if waiting commits used up the source's connections.
     This matters only if the semi-sync timeout is too long to end the wait by itself.
     """
-    semi_sync = session.pulses[-1].semi_sync if session.pulses else None
+    semi_sync = session.recent_source_polls[-1].semi_sync if session.recent_source_polls else None
     if semi_sync is None or not semi_sync.is_enabled or session.read_only:
         return None
-    return session.lockout if semi_sync.timeout_seconds >= SAFE_TIMEOUT_SECONDS_MIN else None
+    return (
+        session.login_lockout_problem
+        if semi_sync.timeout_seconds >= SAFE_TIMEOUT_SECONDS_MIN
+        else None
+    )
 
 
 def _weak_settings_problem(session: SessionSnapshot) -> Problem | None:
     """Report the source's settings that could end the semi-sync guarantee later, if there are
     any.
     """
-    if not session.pulses or session.read_only:
+    if not session.recent_source_polls or session.read_only:
         return None
     return weak_settings_problem(
-        session.address, session.pulses[-1].semi_sync, is_in_group=session.is_in_group
+        session.address, session.recent_source_polls[-1].semi_sync, is_in_group=session.is_in_group
     )

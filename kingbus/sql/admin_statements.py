@@ -23,8 +23,8 @@ from kingbus.mysql.errors import (
     user_name_too_long,
 )
 from kingbus.mysql.resultset import Value
-from kingbus.security.requirement import NONE, Requirement
-from kingbus.sql.tokens import Kind, TokenReader, parse_integer_token
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
+from kingbus.sql.tokens import TokenKind, TokenReader, parse_integer_token
 from kingbus.state.accounts import ANY_HOST
 
 USER_NAME_CHARS_MAX: Final = 32
@@ -44,16 +44,16 @@ class ChangeSource:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ControlReplica:
-    """A parsed START, STOP or RESET REPLICA. `everything` is True for RESET REPLICA ALL."""
+class ReplicaControlStatement:
+    """A parsed START, STOP or RESET REPLICA. `is_reset_all` is True for RESET REPLICA ALL."""
 
     action: Literal["START", "STOP", "RESET"]
-    everything: bool = False
+    is_reset_all: bool = False
     channel: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AccountPassword:
+class AccountSpecification:
     """An account named in a statement, with its new password.
 
     A `user` of None means the current user, and a `password` of None keeps the old password.
@@ -90,10 +90,10 @@ class UserStatement:
     """
 
     action: UserAction
-    users: tuple[AccountPassword, ...]
+    users: tuple[AccountSpecification, ...]
     rights: frozenset[str] = frozenset()
     lenient: bool = False
-    require: Requirement | None = None
+    require: AccountTlsRequirement | None = None
     within: int = 0
 
 
@@ -101,10 +101,10 @@ class UserStatement:
 class Flush:
     """A parsed FLUSH statement, which has no effect on a relay."""
 
-    what: str
+    flush_targets: str
 
 
-AdminStatement = ChangeSource | ControlReplica | UserStatement | Flush
+AdminStatement = ChangeSource | ReplicaControlStatement | UserStatement | Flush
 
 _REPLICA_KEYWORDS: Final = ("REPLICA", "SLAVE")
 
@@ -180,64 +180,66 @@ PRIVILEGES: Final = frozenset(
 
 def parse_change_source(reader: TokenReader) -> ChangeSource:
     """Parse the rest of CHANGE REPLICATION SOURCE or CHANGE MASTER, after the keyword CHANGE."""
-    if reader.words("REPLICATION", "FILTER"):
+    if reader.accept_word_sequence("REPLICATION", "FILTER"):
         raise not_supported_error("CHANGE REPLICATION FILTER: a relay filters nothing")
-    if not reader.word("MASTER"):
+    if not reader.accept_word("MASTER"):
         reader.expect_words("REPLICATION", "SOURCE")
     reader.expect_word("TO")
     options = [_parse_source_option(reader)]
-    while reader.operator(","):
+    while reader.accept_operator(","):
         options.append(_parse_source_option(reader))
     return ChangeSource(options=tuple(options), channel=parse_channel(reader))
 
 
 def _parse_source_option(reader: TokenReader) -> tuple[str, Value]:
-    token = reader.next
+    token = reader.next_token
     name = token.text.upper().replace("MASTER", "SOURCE")
-    if token.kind is not Kind.WORD or name not in CHANGE_SOURCE_OPTION_NAMES:
-        raise reader.error()
-    reader.take()
+    if token.kind is not TokenKind.WORD or name not in CHANGE_SOURCE_OPTION_NAMES:
+        raise reader.syntax_error_at_next_token()
+    reader.consume_token()
     reader.expect_operator("=")
     if name == "IGNORE_SERVER_IDS":
         return name, _parse_server_id_list(reader)
-    value = reader.next
-    if value.kind is Kind.NUMBER:
-        return name, parse_integer_token(reader.take().text)
-    if reader.word("NULL"):
+    value = reader.next_token
+    if value.kind is TokenKind.NUMBER:
+        return name, parse_integer_token(reader.consume_token().text)
+    if reader.accept_word("NULL"):
         return name, None
-    return name, reader.text()
+    return name, reader.expect_identifier_or_string()
 
 
 def _parse_server_id_list(reader: TokenReader) -> str:
     """Parse a list of server ids such as (1, 2), and return it as the text "1,2"."""
     reader.expect_operator("(")
-    if reader.operator(")"):
+    if reader.accept_operator(")"):
         return ""
-    found = [reader.integer()]
-    while reader.operator(","):
-        found.append(reader.integer())
+    found = [reader.expect_integer()]
+    while reader.accept_operator(","):
+        found.append(reader.expect_integer())
     reader.expect_operator(")")
     return ",".join(map(str, found))
 
 
 def parse_channel(reader: TokenReader) -> str:
     """Parse an optional FOR CHANNEL 'name', and return the name or ""."""
-    if not reader.word("FOR"):
+    if not reader.accept_word("FOR"):
         return ""
     reader.expect_word("CHANNEL")
-    return reader.string()
+    return reader.expect_string_literal()
 
 
-def parse_start_stop(reader: TokenReader, action: Literal["START", "STOP"]) -> ControlReplica:
+def parse_start_stop(
+    reader: TokenReader, action: Literal["START", "STOP"]
+) -> ReplicaControlStatement:
     """Parse the rest of START REPLICA or STOP REPLICA, after the first keyword."""
     reader.expect_word(*_REPLICA_KEYWORDS)
     threads = _parse_thread_types(reader)
     if threads == {"SQL_THREAD"}:
         raise not_supported_error(f"{action} REPLICA SQL_THREAD: a relay applies nothing")
     for word in ("UNTIL", "USER", "PASSWORD", "DEFAULT_AUTH", "PLUGIN_DIR"):
-        if reader.next.is_word(word):
+        if reader.next_token.is_word(word):
             raise not_supported_error(f"{action} REPLICA {word}")
-    return ControlReplica(action=action, channel=parse_channel(reader))
+    return ReplicaControlStatement(action=action, channel=parse_channel(reader))
 
 
 def _parse_thread_types(reader: TokenReader) -> set[str]:
@@ -245,20 +247,23 @@ def _parse_thread_types(reader: TokenReader) -> set[str]:
     it names.
     """
     found: set[str] = set()
-    while thread := reader.word("IO_THREAD", "RELAY_THREAD", "SQL_THREAD"):
+    while thread := reader.accept_word("IO_THREAD", "RELAY_THREAD", "SQL_THREAD"):
         found.add("SQL_THREAD" if thread == "SQL_THREAD" else "IO_THREAD")
-        if not reader.operator(","):
+        if not reader.accept_operator(","):
             return found
     if found:
-        raise reader.error()  # The list ends with a comma, which is a syntax error.
+        # The list ends with a comma, which is a syntax error.
+        raise reader.syntax_error_at_next_token()
     return found
 
 
-def parse_reset(reader: TokenReader) -> ControlReplica:
+def parse_reset(reader: TokenReader) -> ReplicaControlStatement:
     """Parse the rest of RESET REPLICA, after the keyword RESET."""
     reader.expect_word(*_REPLICA_KEYWORDS)
-    everything = bool(reader.word("ALL"))
-    return ControlReplica(action="RESET", everything=everything, channel=parse_channel(reader))
+    everything = bool(reader.accept_word("ALL"))
+    return ReplicaControlStatement(
+        action="RESET", is_reset_all=everything, channel=parse_channel(reader)
+    )
 
 
 _IGNORED_FLUSH_TARGETS: Final = ("LOGS", "PRIVILEGES", "STATUS", "HOSTS")
@@ -267,26 +272,26 @@ _FLUSH_LOG_KINDS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLO
 
 def parse_flush(reader: TokenReader) -> Flush:
     """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
-    reader.word("LOCAL", "NO_WRITE_TO_BINLOG")
+    reader.accept_word("LOCAL", "NO_WRITE_TO_BINLOG")
     found = [_parse_flush_target(reader)]
-    while reader.operator(","):
+    while reader.accept_operator(","):
         found.append(_parse_flush_target(reader))
-    return Flush(what=", ".join(found))
+    return Flush(flush_targets=", ".join(found))
 
 
 def _parse_flush_target(reader: TokenReader) -> str:
-    kind = reader.word(*_FLUSH_LOG_KINDS)
+    kind = reader.accept_word(*_FLUSH_LOG_KINDS)
     if kind:
         reader.expect_word("LOGS")
         return f"{kind} LOGS"
-    what = reader.word(*_IGNORED_FLUSH_TARGETS)
+    what = reader.accept_word(*_IGNORED_FLUSH_TARGETS)
     if what:
         return what
-    if reader.next.is_word("TABLES", "TABLE"):
+    if reader.next_token.is_word("TABLES", "TABLE"):
         raise relay_has_no_tables_error("FLUSH TABLES")
-    if reader.next.is_word("OPTIMIZER_COSTS", "USER_RESOURCES"):
-        raise not_supported_error(f"FLUSH {reader.next.text.upper()}")
-    raise reader.error()
+    if reader.next_token.is_word("OPTIMIZER_COSTS", "USER_RESOURCES"):
+        raise not_supported_error(f"FLUSH {reader.next_token.text.upper()}")
+    raise reader.syntax_error_at_next_token()
 
 
 # The following functions parse CREATE, ALTER and DROP USER, SET PASSWORD, GRANT and REVOKE.
@@ -294,7 +299,7 @@ def _parse_flush_target(reader: TokenReader) -> str:
 
 def parse_create_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with CREATE USER."""
-    lenient = bool(reader.words("IF", "NOT", "EXISTS"))
+    lenient = bool(reader.accept_word_sequence("IF", "NOT", "EXISTS"))
     users = _parse_comma_list(reader, _parse_account_and_password)
     require = _parse_require_clause(reader)
     _reject_other_user_options(reader)
@@ -303,7 +308,7 @@ def parse_create_user(reader: TokenReader) -> UserStatement:
 
 def parse_alter_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with ALTER USER."""
-    lenient = bool(reader.words("IF", "EXISTS"))
+    lenient = bool(reader.accept_word_sequence("IF", "EXISTS"))
     users = _parse_comma_list(reader, _parse_altered_account)
     require = _parse_require_clause(reader)
     _reject_other_user_options(reader)
@@ -314,7 +319,7 @@ def parse_alter_user(reader: TokenReader) -> UserStatement:
 
 def parse_drop_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with DROP USER."""
-    lenient = bool(reader.words("IF", "EXISTS"))
+    lenient = bool(reader.accept_word_sequence("IF", "EXISTS"))
     return UserStatement(
         action="drop", users=_parse_comma_list(reader, parse_account), lenient=lenient
     )
@@ -322,11 +327,15 @@ def parse_drop_user(reader: TokenReader) -> UserStatement:
 
 def parse_set_password(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with SET PASSWORD."""
-    account = parse_account(reader) if reader.word("FOR") else AccountPassword(user=None)
-    if reader.word("TO"):
+    account = (
+        parse_account(reader) if reader.accept_word("FOR") else AccountSpecification(user=None)
+    )
+    if reader.accept_word("TO"):
         raise not_supported_error("SET PASSWORD TO RANDOM")
     reader.expect_operator("=")
-    account = _parse_retain_clause(reader, replace(account, password=reader.string()))
+    account = _parse_retain_clause(
+        reader, replace(account, password=reader.expect_string_literal())
+    )
     _reject_other_user_options(reader)
     return UserStatement(action="password", users=(account,))
 
@@ -337,23 +346,23 @@ def parse_grant(reader: TokenReader) -> UserStatement:
     _expect_global_level(reader)
     reader.expect_word("TO")
     users = _parse_comma_list(reader, parse_account)
-    if reader.word("WITH"):
+    if reader.accept_word("WITH"):
         raise not_supported_error(
             "GRANT ... WITH GRANT OPTION: on a relay, only administrators may grant"
         )
-    if reader.word("AS"):
+    if reader.accept_word("AS"):
         raise not_supported_error("GRANT ... AS")
-    if reader.word("IDENTIFIED"):
+    if reader.accept_word("IDENTIFIED"):
         raise not_supported_error("GRANT ... IDENTIFIED: use CREATE USER to set a password")
     return UserStatement(action="grant", users=users, rights=rights)
 
 
 def parse_revoke(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with REVOKE."""
-    if reader.words("IF", "EXISTS"):
+    if reader.accept_word_sequence("IF", "EXISTS"):
         raise not_supported_error("REVOKE IF EXISTS")
     rights = rights_from_privileges(_parse_privilege_list(reader))
-    if reader.operator(","):
+    if reader.accept_operator(","):
         # A comma can only follow ALL here. "ALL PRIVILEGES, GRANT OPTION" is an older form of "ALL
         # ON *.*".
         reader.expect_words("GRANT", "OPTION")
@@ -367,79 +376,84 @@ def parse_revoke(reader: TokenReader) -> UserStatement:
 
 def _parse_comma_list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, ...]:
     found = [read(reader)]
-    while reader.operator(","):
+    while reader.accept_operator(","):
         found.append(read(reader))
     return tuple(found)
 
 
-def parse_account(reader: TokenReader) -> AccountPassword:
+def parse_account(reader: TokenReader) -> AccountSpecification:
     """Parse 'user'[@'host'] or CURRENT_USER. Raises error 1210 for a host that no client can
     connect from.
     """
-    if reader.next.kind is Kind.WORD and reader.next.text.upper() in {"CURRENT_USER", "USER"}:
-        word = reader.take().text.upper()
-        if reader.operator("("):
+    if reader.next_token.kind is TokenKind.WORD and reader.next_token.text.upper() in {
+        "CURRENT_USER",
+        "USER",
+    }:
+        word = reader.consume_token().text.upper()
+        if reader.accept_operator("("):
             reader.expect_operator(")")
-            return AccountPassword(user=None)
+            return AccountSpecification(user=None)
         if word == "CURRENT_USER":
-            return AccountPassword(user=None)
+            return AccountSpecification(user=None)
         reader.index -= 1
-    name = reader.text()
+    name = reader.expect_identifier_or_string()
     if "\0" in name:
         raise not_supported_error("a user account with a NUL character in its name")
     if len(name) > USER_NAME_CHARS_MAX:
         raise user_name_too_long(name)
     # The tokenizer reads the @'host' part of an account as a user variable.
-    if reader.next.kind is not Kind.USER_VARIABLE:
-        return AccountPassword(user=name)
-    host = reader.take().text
+    if reader.next_token.kind is not TokenKind.USER_VARIABLE:
+        return AccountSpecification(user=name)
+    host = reader.consume_token().text
     if len(host) > HOST_CHARS_MAX:
         raise host_too_long(host)
     try:
-        return AccountPassword(user=name, host=parse_account_host(host).text)
+        return AccountSpecification(user=name, host=parse_account_host(host).text)
     except HostError as error:
         raise invalid_account_host_error(str(error)) from None
 
 
-def _parse_account_and_password(reader: TokenReader) -> AccountPassword:
+def _parse_account_and_password(reader: TokenReader) -> AccountSpecification:
     account = parse_account(reader)
-    if not reader.word("IDENTIFIED"):
+    if not reader.accept_word("IDENTIFIED"):
         return account
     native: bool | None = None
-    if reader.word("WITH"):
-        plugin = reader.text().lower()
+    if reader.accept_word("WITH"):
+        plugin = reader.expect_identifier_or_string().lower()
         if plugin not in {"caching_sha2_password", "mysql_native_password"}:
             raise _unknown_plugin_error(plugin)
         native = plugin == "mysql_native_password"
-        if reader.next.is_word("AS"):
+        if reader.next_token.is_word("AS"):
             raise not_supported_error(
                 "IDENTIFIED ... AS with a hash: a relay needs the password itself"
             )
     reader.expect_word("BY")
-    if reader.word("RANDOM"):
+    if reader.accept_word("RANDOM"):
         raise not_supported_error("IDENTIFIED BY RANDOM PASSWORD")
-    if reader.word("PASSWORD"):
+    if reader.accept_word("PASSWORD"):
         raise not_supported_error(
             "IDENTIFIED BY PASSWORD with a hash: a relay needs the password itself"
         )
-    return replace(account, password=reader.string(), native=native)
+    return replace(account, password=reader.expect_string_literal(), native=native)
 
 
-def _parse_altered_account(reader: TokenReader) -> AccountPassword:
+def _parse_altered_account(reader: TokenReader) -> AccountSpecification:
     """Parse one account of ALTER USER, with its new password and any RETAIN CURRENT PASSWORD or
     DISCARD OLD PASSWORD.
     """
     account = _parse_account_and_password(reader)
     if account.password is not None:
         return _parse_retain_clause(reader, account)
-    if reader.word("DISCARD"):
+    if reader.accept_word("DISCARD"):
         reader.expect_words("OLD", "PASSWORD")
         return replace(account, discard=True)
     return account
 
 
-def _parse_retain_clause(reader: TokenReader, account: AccountPassword) -> AccountPassword:
-    if not reader.word("RETAIN"):
+def _parse_retain_clause(
+    reader: TokenReader, account: AccountSpecification
+) -> AccountSpecification:
+    if not reader.accept_word("RETAIN"):
         return account
     reader.expect_words("CURRENT", "PASSWORD")
     return replace(account, retain=True)
@@ -468,29 +482,31 @@ _UNSUPPORTED_USER_OPTIONS: Final = (
 )
 
 
-def _parse_require_clause(reader: TokenReader) -> Requirement | None:
+def _parse_require_clause(reader: TokenReader) -> AccountTlsRequirement | None:
     """Parse an optional REQUIRE clause; return None if there is none."""
-    if not reader.word("REQUIRE"):
+    if not reader.accept_word("REQUIRE"):
         return None
-    if reader.word("NONE"):
-        return NONE
-    if reader.word("SSL"):
-        return Requirement(kind="ANY")
-    if reader.word("X509"):
-        return Requirement(kind="X509")
+    if reader.accept_word("NONE"):
+        return REQUIRE_NONE
+    if reader.accept_word("SSL"):
+        return AccountTlsRequirement(kind="ANY")
+    if reader.accept_word("X509"):
+        return AccountTlsRequirement(kind="X509")
     said: dict[str, str] = {}
     option = reader.expect_word(*_CERTIFICATE_OPTIONS)
     while option:
         if option in said:
             raise duplicate_option_error(option)
-        said[option] = reader.string()
+        said[option] = reader.expect_string_literal()
         if not said[option]:
             raise empty_require_option_error(option)
-        is_more = reader.word("AND")
-        option = reader.word(*_CERTIFICATE_OPTIONS)
+        is_more = reader.accept_word("AND")
+        option = reader.accept_word(*_CERTIFICATE_OPTIONS)
         if is_more and not option:
-            raise reader.error()
-    return Requirement(kind="SPECIFIED", **{option.lower(): text for option, text in said.items()})
+            raise reader.syntax_error_at_next_token()
+    return AccountTlsRequirement(
+        kind="SPECIFIED", **{option.lower(): text for option, text in said.items()}
+    )
 
 
 _CERTIFICATE_OPTIONS: Final = ("SUBJECT", "ISSUER", "CIPHER")
@@ -498,31 +514,33 @@ _CERTIFICATE_OPTIONS: Final = ("SUBJECT", "ISSUER", "CIPHER")
 
 def _reject_other_user_options(reader: TokenReader) -> None:
     for word in _UNSUPPORTED_USER_OPTIONS:
-        if reader.next.is_word(word):
+        if reader.next_token.is_word(word):
             raise not_supported_error(f"a user with {word}")
 
 
 def _parse_privilege_list(reader: TokenReader) -> tuple[str, ...]:
     found = [_parse_privilege_name(reader)]
     # Stop after ALL, because the caller parses the comma in "REVOKE ALL PRIVILEGES, GRANT OPTION".
-    while found != ["ALL"] and reader.operator(","):
+    while found != ["ALL"] and reader.accept_operator(","):
         found.append(_parse_privilege_name(reader))
     return tuple(found)
 
 
 def _parse_privilege_name(reader: TokenReader) -> str:
     """Parse the name of one privilege, which has one or two words."""
-    first = reader.next
-    if first.kind is not Kind.WORD:
-        raise reader.error()
-    reader.take()
+    first = reader.next_token
+    if first.kind is not TokenKind.WORD:
+        raise reader.syntax_error_at_next_token()
+    reader.consume_token()
     name = first.text.upper()
     if name == "ALL":
-        reader.word("PRIVILEGES")
+        reader.accept_word("PRIVILEGES")
         return name
-    if reader.next.kind is Kind.WORD and not reader.next.is_word("ON", "TO", "FROM"):
-        name = f"{name} {reader.take().text.upper()}"
-    if reader.next.kind is Kind.OPERATOR and reader.next.text == "(":
+    if reader.next_token.kind is TokenKind.WORD and not reader.next_token.is_word(
+        "ON", "TO", "FROM"
+    ):
+        name = f"{name} {reader.consume_token().text.upper()}"
+    if reader.next_token.kind is TokenKind.OPERATOR and reader.next_token.text == "(":
         raise not_supported_error("privileges on columns")
     if name not in PRIVILEGES:
         raise not_supported_error(f"privilege {name}")
@@ -533,11 +551,11 @@ def _expect_global_level(reader: TokenReader) -> None:
     """Parse ON *.*, and raise error 1235 for any other target, or for a grant of roles, which has
     no ON.
     """
-    if reader.next.is_word("TO", "FROM"):
+    if reader.next_token.is_word("TO", "FROM"):
         raise not_supported_error("roles")
     reader.expect_word("ON")
-    if not reader.operator("*"):
+    if not reader.accept_operator("*"):
         raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
-    if not reader.operator("."):
+    if not reader.accept_operator("."):
         raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
     reader.expect_operator("*")

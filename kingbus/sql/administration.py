@@ -1,8 +1,8 @@
 """Executes the statements that `admin_statements` parses.
 
 This module checks the user's rights, interprets the options of CHANGE REPLICATION SOURCE, and
-chooses the errors. An `Administration` makes the changes, so this module must not depend on the
-cluster. Passwords are passed on and never stored.
+chooses the errors. An `ClusterAdministration` makes the changes, so this module must not depend on
+the cluster. Passwords are passed on and never stored.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from kingbus.accounts.users import ADMIN, OPERATE, ServerUser, has_any_right, long_password_warning
-from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.mysql.errors import (
     no_such_channel,
     not_supported_error,
@@ -22,8 +22,8 @@ from kingbus.mysql.resultset import Value
 from kingbus.sql.admin_statements import (
     AdminStatement,
     ChangeSource,
-    ControlReplica,
     Flush,
+    ReplicaControlStatement,
     UserStatement,
 )
 from kingbus.state.accounts import ANY_HOST
@@ -37,7 +37,7 @@ USERS_PER_STATEMENT_MAX: Final = 100
 time.
 """
 
-Note = tuple[int, str]
+SqlWarningNote = tuple[int, str]
 """The code and text of a SHOW WARNINGS row with the level Note."""
 
 
@@ -56,15 +56,15 @@ class SourceChange:
     ssl_key: str | None = None
 
 
-class Administration(Protocol):
+class ClusterAdministration(Protocol):
     """The interface through which SQL statements change the cluster.
 
     Each method returns after this node has applied the change, and may raise MySQLError.
     """
 
-    def of_channel(self, name: str) -> "Administration | None":
-        """Return the `Administration` of the channel with this lower-case name; None if there is no
-        such channel.
+    def for_channel(self, name: str) -> "ClusterAdministration | None":
+        """Return the `ClusterAdministration` of the channel with this lower-case name; None if
+        there is no such channel.
         """
         ...
 
@@ -101,21 +101,21 @@ class Administration(Protocol):
         """
         ...
 
-    async def note_filtered(self, server_uuid: str, user: str) -> None:
+    async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         """Record in the Raft log that the replica with this UUID replicates as a user limited to
         some tables, so that the replica is never promoted. If that is already recorded, this
         succeeds even without a Raft leader.
         """
         ...
 
-    async def catch_up(self) -> None:
+    async def wait_for_latest_users(self) -> None:
         """Wait until this node has applied the latest changes to users, because it may lag behind
         the other members.
         """
         ...
 
-    async def note(
-        self, change: str, *, by: "Administrator", refusal: str, names_channel: bool = False
+    async def write_audit_log_entry(
+        self, change: str, *, by: "ExecutingUser", refusal: str, names_channel: bool = False
     ) -> None:
         """Add a change to the audit log. `refusal` is the reason if the change was refused.
 
@@ -129,7 +129,7 @@ class Administration(Protocol):
         ...
 
 
-class Administrator(Protocol):
+class ExecutingUser(Protocol):
     """The user that executes the statement."""
 
     @property
@@ -144,13 +144,13 @@ class Administrator(Protocol):
     @property
     def rights(self) -> frozenset[str]: ...
     @property
-    def bound_to(self) -> int:
+    def restricted_to_channel_id(self) -> int:
         """The id of the only channel that the user may access and change; 0 if the user is not
         limited to one channel.
         """
         ...
 
-    def is_own(self, user: str | None, host: str) -> bool:
+    def is_own_account(self, user: str | None, host: str) -> bool:
         """Return whether `user`@`host` is the account that is executing the statement. A `user` of
         None stands for CURRENT_USER.
         """
@@ -158,8 +158,8 @@ class Administrator(Protocol):
 
 
 async def execute_admin_statement(
-    statement: AdminStatement, *, by: Administrator, administration: Administration
-) -> Sequence[Note]:
+    statement: AdminStatement, *, by: ExecutingUser, administration: ClusterAdministration
+) -> Sequence[SqlWarningNote]:
     """Check the user's rights and execute an administrative statement. Returns the notes for SHOW
     WARNINGS, or raises MySQLError.
     """
@@ -167,15 +167,15 @@ async def execute_admin_statement(
         case Flush():
             require(OPERATE, by, "RELOAD")
             # A relay cannot rotate its binlog files, because they mirror the source's files.
-            return [(1105, f"FLUSH {statement.what} has no effect on a relay")]
-        case ChangeSource() | ControlReplica():
+            return [(1105, f"FLUSH {statement.flush_targets} has no effect on a relay")]
+        case ChangeSource() | ReplicaControlStatement():
             require(OPERATE, by, "SUPER or REPLICATION_SLAVE_ADMIN")
             if statement.channel:
-                found = administration.of_channel(statement.channel.lower())
+                found = administration.for_channel(statement.channel.lower())
                 if found is None:
                     raise no_such_channel(statement.channel)
                 administration = found
-            if isinstance(statement, ControlReplica):
+            if isinstance(statement, ReplicaControlStatement):
                 return await _start_stop_or_reset_replica(statement, administration)
             change, notes = build_source_change(statement.options)
             await administration.change_source(change, is_admin=has_any_right(by.rights, ADMIN))
@@ -189,14 +189,14 @@ async def execute_admin_statement(
             f"changing more than {USERS_PER_STATEMENT_MAX} user accounts in one statement"
         )
     if statement.action == "create" and any(
-        has_password(each.user or "", each.password) for each in statement.users
+        name_contains_password(each.user or "", each.password) for each in statement.users
     ):
         raise user_operation_failed("CREATE USER", f"an account, which {PASSWORD_IN_NAME_MESSAGE}")
     users = tuple(
         replace(each, user=by.user, host=by.account_host) if each.user is None else each
         for each in statement.users
     )
-    order = replace(statement, users=users, within=by.bound_to)
+    order = replace(statement, users=users, within=by.restricted_to_channel_id)
     left_out = await administration.change_users(order)
     return [
         *(_skipped_user_note(order, key) for key in left_out),
@@ -205,7 +205,7 @@ async def execute_admin_statement(
     ]
 
 
-def _changes_only_own_password(order: UserStatement, by: Administrator) -> bool:
+def _changes_only_own_password(order: UserStatement, by: ExecutingUser) -> bool:
     """Return whether the statement changes only the executing user's own password, which needs no
     privilege.
     """
@@ -213,11 +213,11 @@ def _changes_only_own_password(order: UserStatement, by: Administrator) -> bool:
     return (
         (order.action, len(order.users), order.require) == ("password", 1, None)
         and not (only.retain or only.discard)
-        and by.is_own(only.user, only.host)
+        and by.is_own_account(only.user, only.host)
     )
 
 
-def _skipped_user_note(order: UserStatement, key: str) -> Note:
+def _skipped_user_note(order: UserStatement, key: str) -> SqlWarningNote:
     """Build the note that a user was left unchanged, with MySQL's code and text where MySQL has
     such a note.
     """
@@ -232,7 +232,9 @@ def _skipped_user_note(order: UserStatement, key: str) -> Note:
             return 3162, f"Authorization ID {account} does not exist."
 
 
-def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) -> Iterator[Note]:
+def _remaining_right_notes(
+    order: UserStatement, users: Iterable[ServerUser]
+) -> Iterator[SqlWarningNote]:
     """Yield a note for each user who keeps a revoked right through a broader privilege."""
     if order.action != "revoke":
         return
@@ -250,30 +252,32 @@ def _remaining_right_notes(order: UserStatement, users: Iterable[ServerUser]) ->
             )
 
 
-def _long_password_notes(order: UserStatement) -> Iterator[Note]:
+def _long_password_notes(order: UserStatement) -> Iterator[SqlWarningNote]:
     """Yield a note for each new password that is too long for a replica to use."""
     for each in order.users:
         if warning := long_password_warning(each.user or "", each.password or ""):
             yield 1105, warning
 
 
-def require(right: str, by: Administrator, privilege: str) -> None:
+def require(right: str, by: ExecutingUser, privilege: str) -> None:
     if not has_any_right(by.rights, right):
         raise privilege_required(privilege)
 
 
-def changes_own_password(statement: AdminStatement, by: Administrator) -> bool:
+def changes_own_password(statement: AdminStatement, by: ExecutingUser) -> bool:
     """Return whether the statement sets a new password for the user who executes it."""
     return (
         isinstance(statement, UserStatement)
         and statement.action == "password"
-        and any(each.password and by.is_own(each.user, each.host) for each in statement.users)
+        and any(
+            each.password and by.is_own_account(each.user, each.host) for each in statement.users
+        )
     )
 
 
 async def _start_stop_or_reset_replica(
-    statement: ControlReplica, administration: Administration
-) -> Sequence[Note]:
+    statement: ReplicaControlStatement, administration: ClusterAdministration
+) -> Sequence[SqlWarningNote]:
     match statement.action:
         case "START":
             if not await administration.start_receiver():
@@ -282,7 +286,7 @@ async def _start_stop_or_reset_replica(
             if not await administration.stop_receiver():
                 return [(3084, _already_in_state_text(statement, "stopped"))]
         case "RESET":
-            if not statement.everything:
+            if not statement.is_reset_all:
                 raise not_supported_error(
                     "RESET REPLICA without ALL: to remove a relay's files, use PURGE BINARY LOGS"
                 )
@@ -290,7 +294,7 @@ async def _start_stop_or_reset_replica(
     return []
 
 
-def _already_in_state_text(statement: ControlReplica, how: str) -> str:
+def _already_in_state_text(statement: ReplicaControlStatement, how: str) -> str:
     return f"Replication thread(s) for channel '{statement.channel}' are already {how}."
 
 
@@ -324,14 +328,16 @@ _ALLOWED_OPTION_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
 """Options that are accepted only with the values that match what a relay does."""
 
 
-def build_source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceChange, list[Note]]:
+def build_source_change(
+    options: Sequence[tuple[str, Value]],
+) -> tuple[SourceChange, list[SqlWarningNote]]:
     """Convert the options of CHANGE REPLICATION SOURCE into a `SourceChange`, with a note for each
     option that has no effect.
 
     Raises error 1210 for an invalid value, and error 1235 for an unsupported value.
     """
     changes: dict[str, Value] = {}
-    notes: list[Note] = []
+    notes: list[SqlWarningNote] = []
     for option, value in options:
         known = _SOURCE_OPTION_PARSERS.get(option)
         if known is not None:
@@ -345,7 +351,7 @@ def build_source_change(options: Sequence[tuple[str, Value]]) -> tuple[SourceCha
             if said not in allowed:
                 raise not_supported_error(f"this value of {option} in CHANGE REPLICATION SOURCE")
     change = SourceChange(**changes)  # type: ignore[arg-type]
-    if has_password(change.user or "", change.password):
+    if name_contains_password(change.user or "", change.password):
         raise wrong_source_option("SOURCE_USER", f"it {PASSWORD_IN_NAME_MESSAGE}")
     return change, notes
 

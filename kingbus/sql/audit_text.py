@@ -12,9 +12,9 @@ from kingbus.inputs.user_names import mask_password_in_name, mask_passwords_in_t
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.resultset import Value
 from kingbus.sql.admin_statements import (
-    AccountPassword,
+    AccountSpecification,
     ChangeSource,
-    ControlReplica,
+    ReplicaControlStatement,
     UserAction,
     UserStatement,
 )
@@ -38,7 +38,7 @@ def has_for_channel_clause(statement: Statement) -> bool:
     """Return whether the statement has a FOR CHANNEL clause, so that its audit line already names a
     channel.
     """
-    return isinstance(statement, ControlReplica | ChangeSource) and bool(statement.channel)
+    return isinstance(statement, ReplicaControlStatement | ChangeSource) and bool(statement.channel)
 
 
 def describe_change_for_audit(statement: Statement) -> str:
@@ -46,11 +46,11 @@ def describe_change_for_audit(statement: Statement) -> str:
     cluster.
     """
     match statement:
-        case PurgeLogs(to=file, before=None):
+        case PurgeLogs(to=file, before_time=None):
             return f"PURGE BINARY LOGS TO {_format_value(file)}"
         case PurgeLogs():
             return "PURGE BINARY LOGS BEFORE a time"
-        case ControlReplica(action=action, everything=everything, channel=channel):
+        case ReplicaControlStatement(action=action, is_reset_all=everything, channel=channel):
             return (
                 f"{action} REPLICA{' ALL' if everything else ''}{_format_channel_clause(channel)}"
             )
@@ -95,7 +95,7 @@ def describe_kill_for_audit(thread_id: int, user: str, host: str) -> str:
     return f"KILL {thread_id} ({_format_value(user)} from {host})"
 
 
-def _format_account(user: AccountPassword) -> str:
+def _format_account(user: AccountSpecification) -> str:
     if user.user is None:
         return "USER()"
     host = "" if user.host == ANY_HOST else f"@{_format_value(user.host)}"

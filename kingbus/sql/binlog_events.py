@@ -127,7 +127,9 @@ async def _collect_events_from(
             return True
     rows = FileWalk(log, row, first=first.first)
     while (found := await rows.next_row()) is not None:
-        if page.take(await rows.batch(found), found.row.packets, position):
+        if page.add_events_from_batch(
+            await rows.read_batch(found), found.batch_row.packets, position
+        ):
             return True
         if not page.found and found.index >= first.index:
             # No binlog event starts at the requested position. That is an error, unless the
@@ -146,8 +148,8 @@ async def _adjusted_start_position(log: ReadableBinlog, row: FileRow, position: 
         return position
     rows = FileWalk(log, row)
     while (found := await rows.next_row()) is not None:
-        batch = await rows.batch(found)
-        for packet in range(found.row.packets):
+        batch = await rows.read_batch(found)
+        for packet in range(found.batch_row.packets):
             type_ = batch.event_type(packet)
             if type_ < 0:
                 continue
@@ -177,7 +179,7 @@ class _EventRowCollector:
         self._offset = offset
         self._limit = limit
 
-    def take(self, batch: ServedBatch, packets: int, position: int) -> bool:
+    def add_events_from_batch(self, batch: ServedBatch, packets: int, position: int) -> bool:
         """Add a result row for each binlog event in `batch` from the file position `position` on,
         reading only the first `packets` protocol packets. Return True once the statement's LIMIT is
         reached.

@@ -53,7 +53,7 @@ class StatementBudget:
         if self._spent > STATEMENT_STEPS_MAX:
             raise work_limit_exceeded_error(of, STATEMENT_STEPS_MAX)
 
-    def make(self, characters: int, of: str) -> None:
+    def charge_generated_text(self, characters: int, of: str) -> None:
         """Count a newly created string of this many `characters` against the SQL statement's limit
         on generated text. Over the limit, raise error 1301, whose message names the operation `of`.
         """

@@ -84,7 +84,7 @@ class LikePattern:
         self._letters = {letter: places | anything for letter, places in letters.items()}
         self._any, self._runs, self._end = anything, runs, place
 
-    def follow(self, text: str, places: int = 1) -> int:
+    def advance_match(self, text: str, places: int = 1) -> int:
         """Feed the next part of a text to the LIKE matcher, and return the new match state.
 
         The state is a bit mask of the positions reached in the pattern. Pass the previous result as
@@ -96,8 +96,8 @@ class LikePattern:
         return places
 
     def is_full_match(self, places: int) -> bool:
-        """Return whether the bit mask from `follow` includes the end of the pattern, which means
-        that the text matches.
+        """Return whether the bit mask from `advance_match` includes the end of the pattern, which
+        means that the text matches.
         """
         return bool(places & self._end)
 
@@ -125,7 +125,7 @@ def _equals_any(value: Value, others: Sequence[Value]) -> bool:
     )
 
 
-def compare(operator: str, values: list[Value]) -> Value:
+def apply_sql_operator(operator: str, values: list[Value]) -> Value:
     """Apply a comparison, logical or arithmetic operator to its operands. None stands for NULL."""
     match operator:
         case "or":

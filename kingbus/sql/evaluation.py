@@ -19,11 +19,12 @@ from kingbus.mysql.errors import (
 )
 from kingbus.mysql.resultset import Column, Value
 from kingbus.sql.budget import StatementBudget
-from kingbus.sql.conditions import LikePattern, compare, convert_to_number
-from kingbus.sql.functions import add_interval, called, look_up_sql_function
+from kingbus.sql.conditions import LikePattern, apply_sql_operator, convert_to_number
+from kingbus.sql.functions import add_interval, call_sql_function, look_up_sql_function
 from kingbus.sql.gtid_functions import binlog_gtid_pos, gtid_subset, gtid_subtract
 from kingbus.sql.session import Connections, Session
 from kingbus.sql.syntax_tree import (
+    BareIdentifier,
     Call,
     Case,
     Expression,
@@ -34,7 +35,6 @@ from kingbus.sql.syntax_tree import (
     Subquery,
     SystemVariable,
     UserVariable,
-    Word,
 )
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX
 
@@ -56,12 +56,12 @@ Row = Sequence[Value]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scope:
+class EvaluationScope:
     """The context in which an expression is evaluated: the statement's session and budget, and the
     current row if there is one.
 
-    `names` maps each lower-case column name, with and without its table name, to the column's index
-    in `row`. `rows` are the rows of the current group, for aggregate functions.
+    `column_indexes_by_name` maps each lower-case column name, with and without its table name, to
+    the column's index in `row`. `rows` are the rows of the current group, for aggregate functions.
     """
 
     session: Session
@@ -69,38 +69,40 @@ class Scope:
     budget: StatementBudget
     clause: str = "field list"
     columns: Sequence[Column] = ()
-    names: Mapping[str, int] = field(default_factory=dict)
+    column_indexes_by_name: Mapping[str, int] = field(default_factory=dict)
     row: Row | None = None
     rows: Sequence[Row] | None = None
-    kept: frozenset[int] = frozenset()
+    table_spelling_columns: frozenset[int] = frozenset()
     """The indexes of the columns whose names keep the table's spelling in the result, instead of
     the query's spelling.
     """
-    outer: "Scope | None" = None
-    query: "Callable[[Select, Scope], Awaitable[Sequence[Row]]] | None" = None
+    outer: "EvaluationScope | None" = None
+    run_subquery: "Callable[[Select, EvaluationScope], Awaitable[Sequence[Row]]] | None" = None
     """The function that executes a subquery; None where subqueries are not supported."""
 
-    def place(self, word: Word) -> int | None:
+    def find_column_index(self, word: BareIdentifier) -> int | None:
         """Return the index of the column with this name; None if this scope has no such column."""
         name = word.text.lower()
-        return self.names.get(f"{word.table.lower()}.{name}" if word.table else name)
+        return self.column_indexes_by_name.get(
+            f"{word.table.lower()}.{name}" if word.table else name
+        )
 
-    def column(self, word: Word) -> Column:
+    def resolve_column(self, word: BareIdentifier) -> Column:
         """Look up a column by name in this scope or an outer scope. Raises error 1054 if the column
         is unknown.
         """
-        place = self.place(word)
+        place = self.find_column_index(word)
         if place is not None:
             return self.columns[place]
         if self.outer is None:
             raise unknown_column(word.text, self.clause)
-        return self.outer.column(word)
+        return self.outer.resolve_column(word)
 
-    def value(self, word: Word) -> Value:
+    def value(self, word: BareIdentifier) -> Value:
         """Return a column's value in the current row of this scope or an outer scope. Raises error
         1054 if the column is unknown.
         """
-        place = self.place(word)
+        place = self.find_column_index(word)
         if place is not None:
             return None if self.row is None else self.row[place]
         if self.outer is None:
@@ -108,7 +110,7 @@ class Scope:
         return self.outer.value(word)
 
 
-async def evaluate(expression: Expression, scope: Scope) -> Value:
+async def evaluate(expression: Expression, scope: EvaluationScope) -> Value:
     """Evaluate an expression and return its value. Raises MySQLError."""
     scope.budget.charge_steps(1, "expressions")
     if scope.budget.should_yield:
@@ -116,12 +118,12 @@ async def evaluate(expression: Expression, scope: Scope) -> Value:
     match expression:
         case Literal(value=value):
             return value
-        case Word() as word:
+        case BareIdentifier() as word:
             return scope.value(word)
         case UserVariable(name=name):
             return scope.session.user_variables.get(name)
         case SystemVariable(scope=which, name=name):
-            return scope.session.system_variables.select(name, which)
+            return scope.session.system_variables.get_for_select(name, which)
         case Call():
             return await _evaluate_function_call(expression, scope)
         case Operation():
@@ -140,7 +142,7 @@ async def evaluate(expression: Expression, scope: Scope) -> Value:
 
 
 async def evaluate_all(
-    expressions: Sequence[Expression], scope: Scope, limit: int, *, of: str
+    expressions: Sequence[Expression], scope: EvaluationScope, limit: int, *, of: str
 ) -> list[Value]:
     """Evaluate a list of expressions. Raises error 1301 if the values have more than `limit`
     characters in total.
@@ -156,13 +158,13 @@ async def evaluate_all(
     return values
 
 
-async def _run_subquery(subquery: Subquery, scope: Scope) -> Sequence[Row]:
-    if scope.query is None:
+async def _run_subquery(subquery: Subquery, scope: EvaluationScope) -> Sequence[Row]:
+    if scope.run_subquery is None:
         raise not_supported_error("a subquery in this kind of statement")
-    return await scope.query(subquery.select, scope)
+    return await scope.run_subquery(subquery.select, scope)
 
 
-async def _evaluate_operation(operation: Operation, scope: Scope) -> Value:
+async def _evaluate_operation(operation: Operation, scope: EvaluationScope) -> Value:
     operator, operands = operation.operator, operation.operands
     match operator, operands:
         case "in", (first, Subquery() as subquery):
@@ -179,22 +181,28 @@ async def _evaluate_operation(operation: Operation, scope: Scope) -> Value:
     values = await evaluate_all(operands, scope, ARGUMENT_CHARS_MAX, of=operator)
     if operator == "like":
         text, pattern = values
-        return None if text is None or pattern is None else await like(str(text), pattern, scope)
+        return (
+            None
+            if text is None or pattern is None
+            else await evaluate_like(str(text), pattern, scope)
+        )
     return await _compare_within_budget(operator, values, scope)
 
 
-async def _compare_within_budget(operator: str, values: list[Value], scope: Scope) -> Value:
-    """Call `compare`, and charge the budget by the length of the strings, because a comparison
-    reads them completely.
+async def _compare_within_budget(
+    operator: str, values: list[Value], scope: EvaluationScope
+) -> Value:
+    """Call `apply_sql_operator`, and charge the budget by the length of the strings, because a
+    comparison reads them completely.
     """
     characters = sum(len(value) for value in values if isinstance(value, str))
     scope.budget.charge_steps(1 + (characters >> 6), operator.upper())
     if scope.budget.should_yield:
         await scope.budget.turn()
-    return compare(operator, values)
+    return apply_sql_operator(operator, values)
 
 
-async def like(text: str, pattern: Value, scope: Scope) -> int:
+async def evaluate_like(text: str, pattern: Value, scope: EvaluationScope) -> int:
     """Evaluate `text LIKE pattern` as 1 or 0. A long text is matched in parts, between which other
     tasks can run.
     """
@@ -207,15 +215,17 @@ async def like(text: str, pattern: Value, scope: Scope) -> int:
         scope.budget.charge_steps(len(piece) * steps_each // 4, "LIKE")
         if scope.budget.should_yield:
             await scope.budget.turn()
-        places = found.follow(piece, places)
+        places = found.advance_match(piece, places)
     return int(found.is_full_match(places))
 
 
-async def _evaluate_case(case: Case, scope: Scope) -> Value:
-    subject = None if case.subject is None else await evaluate(case.subject, scope)
+async def _evaluate_case(case: Case, scope: EvaluationScope) -> Value:
+    subject = None if case.compared_value is None else await evaluate(case.compared_value, scope)
     for when, then in case.branches:
         value = await evaluate(when, scope)
-        operator, values = ("istrue", [value]) if case.subject is None else ("=", [subject, value])
+        operator, values = (
+            ("istrue", [value]) if case.compared_value is None else ("=", [subject, value])
+        )
         if await _compare_within_budget(operator, values, scope):
             return await evaluate(then, scope)
     return await evaluate(case.otherwise, scope)
@@ -224,7 +234,7 @@ async def _evaluate_case(case: Case, scope: Scope) -> Value:
 # The code below evaluates calls of SQL functions, including the GTID functions and aggregates such
 # as COUNT.
 
-_GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, Scope], Awaitable[Value]]]] = {
+_GTID_FUNCTIONS: Final[dict[str, Callable[[Value, Value, EvaluationScope], Awaitable[Value]]]] = {
     "binlog_gtid_pos": lambda one, other, scope: binlog_gtid_pos(
         one, other, scope.session.properties
     ),
@@ -238,7 +248,7 @@ _GROUP_CONCAT_CHARS: Final = 1024
 """
 
 
-async def _evaluate_function_call(call: Call, scope: Scope) -> Value:
+async def _evaluate_function_call(call: Call, scope: EvaluationScope) -> Value:
     name, arguments = call.name, call.arguments
     if name in _AGGREGATE_FUNCTION_NAMES:
         return await _evaluate_aggregate(call, scope)
@@ -256,12 +266,12 @@ async def _evaluate_function_call(call: Call, scope: Scope) -> Value:
     values = await evaluate_all(arguments, scope, ARGUMENT_CHARS_MAX, of=name)
     characters = sum(len(value) for value in values if isinstance(value, str))
     scope.budget.charge_steps(characters >> 6, name.upper())
-    return _charge_result(called(name, function, scope.session, values), name, scope)
+    return _charge_result(call_sql_function(name, function, scope.session, values), name, scope)
 
 
-def _charge_result(value: Value, by: str, scope: Scope) -> Value:
+def _charge_result(value: Value, by: str, scope: EvaluationScope) -> Value:
     if isinstance(value, str):
-        scope.budget.make(len(value), by)
+        scope.budget.charge_generated_text(len(value), by)
     return value
 
 
@@ -279,11 +289,11 @@ def has_aggregate(expression: Expression | None) -> bool:
 
 
 def _case_expressions(case: Case) -> list[Expression]:
-    subject = [] if case.subject is None else [case.subject]
+    subject = [] if case.compared_value is None else [case.compared_value]
     return [*subject, *(each for branch in case.branches for each in branch), case.otherwise]
 
 
-async def _evaluate_aggregate(call: Call, scope: Scope) -> Value:
+async def _evaluate_aggregate(call: Call, scope: EvaluationScope) -> Value:
     if len(call.arguments) != 1:
         raise wrong_parameter_count(call.name)
     if scope.rows is None:
@@ -318,7 +328,7 @@ async def _evaluate_aggregate(call: Call, scope: Scope) -> Value:
             return _group_concat(values)
         case name:
             total = Decimal(sum(map(convert_to_number, values)))
-            return total if name == "sum" else compare("/", [total, len(values)])
+            return total if name == "sum" else apply_sql_operator("/", [total, len(values)])
 
 
 def _group_concat(values: Sequence[Value]) -> str:
@@ -339,16 +349,20 @@ def _group_concat(values: Sequence[Value]) -> str:
 
 
 def describe_result_column(
-    expression: Expression, label: str, value: Value, scope: Scope
+    expression: Expression, label: str, value: Value, scope: EvaluationScope
 ) -> Column:
     """Describe the result column of an expression, with the type that real servers report. Raises
     error 1054 for an unknown column.
     """
     _check_column_references(expression, scope)
     match expression, value:
-        case Word(text=text), _:
-            column = scope.column(expression)
-            own = column.name if scope.place(expression) in scope.kept else text
+        case BareIdentifier(text=text), _:
+            column = scope.resolve_column(expression)
+            own = (
+                column.name
+                if scope.find_column_index(expression) in scope.table_spelling_columns
+                else text
+            )
             return replace(column, name=label or own)
         case Literal(value=None), _:
             return Column(name=label, type=ColumnType.NULL)
@@ -372,11 +386,11 @@ def describe_result_column(
 _INTEGER_RESULT_FUNCTIONS: Final = frozenset({"count", "gtid_subset"})
 
 
-def _infer_column_type(expression: Expression, value: Value, scope: Scope) -> ColumnType:
+def _infer_column_type(expression: Expression, value: Value, scope: EvaluationScope) -> ColumnType:
     """Determine the column type of an expression, even if its value is NULL or there is no row."""
     match expression, value:
-        case Word(), _:
-            return scope.column(expression).type
+        case BareIdentifier(), _:
+            return scope.resolve_column(expression).type
         case Call(name=("max" | "min" | "nullif"), arguments=(first, *_)), _:
             return _infer_column_type(first, value, scope)
         case Literal(value=constant), _:
@@ -413,11 +427,11 @@ def _type_of_value(value: Value) -> ColumnType:
     return ColumnType.LONGLONG if isinstance(value, int) else ColumnType.VAR_STRING
 
 
-def _check_column_references(expression: Expression, scope: Scope) -> None:
+def _check_column_references(expression: Expression, scope: EvaluationScope) -> None:
     """Check that the expression's columns exist, even if there is no row."""
     match expression:
-        case Word():
-            scope.column(expression)
+        case BareIdentifier():
+            scope.resolve_column(expression)
         case Call(arguments=inside) | Operation(operands=inside):
             for each in inside:
                 _check_column_references(each, scope)
@@ -426,7 +440,7 @@ def _check_column_references(expression: Expression, scope: Scope) -> None:
                 _check_column_references(each, scope)
 
 
-def check(expression: Expression | None, scope: Scope) -> None:
+def check_columns_exist(expression: Expression | None, scope: EvaluationScope) -> None:
     """Raise error 1054 if the expression refers to an unknown column."""
     if expression is not None:
         _check_column_references(expression, scope)

@@ -12,6 +12,7 @@ from typing import Final
 from kingbus.mysql.errors import not_supported_error, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
 from kingbus.sql.syntax_tree import (
+    BareIdentifier,
     Call,
     Case,
     Expression,
@@ -22,9 +23,8 @@ from kingbus.sql.syntax_tree import (
     Subquery,
     SystemVariable,
     UserVariable,
-    Word,
 )
-from kingbus.sql.tokens import Kind, TokenReader, parse_integer_token
+from kingbus.sql.tokens import TokenKind, TokenReader, parse_integer_token
 
 NESTING_DEPTH_MAX: Final = 32
 """The maximum nesting depth of parentheses, function calls, subqueries, and operands of NOT, BINARY
@@ -164,13 +164,13 @@ class ExpressionReader(TokenReader, ABC):
     """Parses expressions; raises error 1064 for syntax errors."""
 
     @abstractmethod
-    def query(self) -> Select:
+    def parse_subquery(self) -> Select:
         """Parse a subquery. The next token must be SELECT."""
 
-    def expression(self, rank: int = 1) -> Expression:
+    def parse_expression(self, rank: int = 1) -> Expression:
         """Parse an expression whose operators have at least the precedence `rank`."""
         self.enter_nesting_level()
-        found = self._binary(rank)
+        found = self._parse_binary_expression(rank)
         self.depth -= 1
         return found
 
@@ -180,12 +180,12 @@ class ExpressionReader(TokenReader, ABC):
         if self.depth > NESTING_DEPTH_MAX:
             raise work_limit_exceeded_error("levels of nested expressions", NESTING_DEPTH_MAX)
 
-    def _binary(self, rank: int) -> Expression:
+    def _parse_binary_expression(self, rank: int) -> Expression:
         left = self._parse_unary_expression()
         links = 0
         while True:
-            token = self.next
-            if token.kind not in {Kind.OPERATOR, Kind.WORD}:
+            token = self.next_token
+            if token.kind not in {TokenKind.OPERATOR, TokenKind.WORD}:
                 return left
             operator = token.text.upper()
             found = _OPERATOR_PRECEDENCE.get(operator, 0)
@@ -199,7 +199,7 @@ class ExpressionReader(TokenReader, ABC):
             links += 1
             if links > CHAINED_OPERATORS_MAX:
                 raise work_limit_exceeded_error("operators in a row", CHAINED_OPERATORS_MAX)
-            self.take()
+            self.consume_token()
             left = self._parse_binary_operation(operator, found, left)
 
     def _parse_logical_chain(self, operator: str, rank: int, first: Expression) -> Expression:
@@ -208,11 +208,11 @@ class ExpressionReader(TokenReader, ABC):
         """
         operands = [first]
         while (
-            self.next.kind in {Kind.OPERATOR, Kind.WORD}
-            and _LOGICAL_OPERATORS.get(self.next.text.upper()) == operator
+            self.next_token.kind in {TokenKind.OPERATOR, TokenKind.WORD}
+            and _LOGICAL_OPERATORS.get(self.next_token.text.upper()) == operator
         ):
-            self.take()
-            operands.append(self._binary(rank + 1))
+            self.consume_token()
+            operands.append(self._parse_binary_expression(rank + 1))
         return Operation(operator, tuple(operands))
 
     def _parse_binary_operation(self, operator: str, rank: int, left: Expression) -> Expression:
@@ -225,28 +225,28 @@ class ExpressionReader(TokenReader, ABC):
             case "IN":
                 found = Operation("in", (left, *self._parse_argument_list()))
             case "LIKE":
-                found = Operation("like", (left, self._binary(rank + 1)))
-                if self.word("ESCAPE") and self.string() != "\\":
+                found = Operation("like", (left, self._parse_binary_expression(rank + 1)))
+                if self.accept_word("ESCAPE") and self.expect_string_literal() != "\\":
                     raise not_supported_error(
                         "LIKE with an ESCAPE character other than the backslash"
                     )
             case "BETWEEN":
-                low = self._binary(rank + 1)
+                low = self._parse_binary_expression(rank + 1)
                 self.expect_word("AND")
-                found = Operation("between", (left, low, self._binary(rank + 1)))
+                found = Operation("between", (left, low, self._parse_binary_expression(rank + 1)))
             case "IS":
-                negated = bool(self.word("NOT"))
+                negated = bool(self.accept_word("NOT"))
                 found = self._parse_is_predicate(left)
             case "COLLATE":
-                self.text()
+                self.expect_identifier_or_string()
                 return left
             case "REGEXP" | "RLIKE" | "SOUNDS" | "MEMBER":
                 raise not_supported_error(operator)
             case _:
-                if self.next.is_word("ANY", "ALL", "SOME"):
-                    raise not_supported_error(self.next.text.upper())
+                if self.next_token.is_word("ANY", "ALL", "SOME"):
+                    raise not_supported_error(self.next_token.text.upper())
                 name = {"MOD": "%", "!=": "<>"}.get(operator, operator.lower())
-                return Operation(name, (left, self._binary(rank + 1)))
+                return Operation(name, (left, self._parse_binary_expression(rank + 1)))
         return Operation("not", (found,)) if negated else found
 
     def _parse_is_predicate(self, left: Expression) -> Expression:
@@ -260,52 +260,52 @@ class ExpressionReader(TokenReader, ABC):
 
     def _parse_unary_expression(self) -> Expression:
         negated = is_not = False
-        while self.word("NOT"):
+        while self.accept_word("NOT"):
             negated, is_not = not negated, True
         if is_not:
-            found = self.expression(_NOT_OPERAND_PRECEDENCE)
+            found = self.parse_expression(_NOT_OPERAND_PRECEDENCE)
             return Operation("not", (found,)) if negated else found
-        while self.operator("!"):
+        while self.accept_operator("!"):
             negated, is_not = not negated, True
-        found = self._value()
+        found = self._parse_primary_expression()
         return Operation("not", (found,)) if negated else found
 
-    def _value(self) -> Expression:
-        token = self.next
+    def _parse_primary_expression(self) -> Expression:
+        token = self.next_token
         match token.kind:
-            case Kind.STRING:
-                return Literal(self.text())
-            case Kind.NUMBER:
-                return Literal(_parse_number_literal(self.take().text))
-            case Kind.USER_VARIABLE:
-                return UserVariable(self.take().text)
-            case Kind.SYSTEM_VARIABLE:
-                self.take()
+            case TokenKind.STRING:
+                return Literal(self.expect_identifier_or_string())
+            case TokenKind.NUMBER:
+                return Literal(_parse_number_literal(self.consume_token().text))
+            case TokenKind.USER_VARIABLE:
+                return UserVariable(self.consume_token().text)
+            case TokenKind.SYSTEM_VARIABLE:
+                self.consume_token()
                 return SystemVariable(token.scope, token.text)
-            case Kind.QUOTED:
-                return self._name(self.take().text)
-            case Kind.WORD:
+            case TokenKind.QUOTED:
+                return self._parse_column_reference(self.consume_token().text)
+            case TokenKind.WORD:
                 return self._parse_keyword_or_name()
             case _:
                 return self._parse_signed_or_parenthesized()
 
     def _parse_signed_or_parenthesized(self) -> Expression:
-        if self.operator("("):
-            if self.next.is_word("SELECT"):
-                found: Expression = Subquery(self.query())
+        if self.accept_operator("("):
+            if self.next_token.is_word("SELECT"):
+                found: Expression = Subquery(self.parse_subquery())
             else:
-                found = self.expression()
-                if self.next.kind is Kind.OPERATOR and self.next.text == ",":
+                found = self.parse_expression()
+                if self.next_token.kind is TokenKind.OPERATOR and self.next_token.text == ",":
                     raise not_supported_error("row constructors such as (1, 2)")
             self.expect_operator(")")
             return found
         negative = False
         signs = 0
-        while sign := self.operator("-", "+"):
+        while sign := self.accept_operator("-", "+"):
             negative, signs = negative != (sign == "-"), signs + 1
         if not signs:
-            raise self.error()
-        value = self._value()
+            raise self.syntax_error_at_next_token()
+        value = self._parse_primary_expression()
         if not negative:
             return value
         if isinstance(value, Literal) and value.value is not None:
@@ -314,12 +314,14 @@ class ExpressionReader(TokenReader, ABC):
         return Operation("-", (Literal(0), value))
 
     def _parse_keyword_or_name(self) -> Expression:
-        token = self.take()
+        token = self.consume_token()
         word = token.text.upper()
-        if self.next.kind is Kind.OPERATOR and self.next.text == "(":
-            return self._call(word)
-        if self.next.kind is Kind.STRING and (word.startswith("_") or word in _LITERAL_TYPE_WORDS):
-            return Literal(self.text())
+        if self.next_token.kind is TokenKind.OPERATOR and self.next_token.text == "(":
+            return self._parse_function_call(word)
+        if self.next_token.kind is TokenKind.STRING and (
+            word.startswith("_") or word in _LITERAL_TYPE_WORDS
+        ):
+            return Literal(self.expect_identifier_or_string())
         match word:
             case "NULL":
                 return Literal(None)
@@ -330,92 +332,98 @@ class ExpressionReader(TokenReader, ABC):
             case "CASE":
                 return self._parse_case_expression()
             case "INTERVAL":
-                number = self.expression(SUM_OPERAND_PRECEDENCE)
-                return Operation("interval", (number, Literal(self.text().upper())))
+                number = self.parse_expression(SUM_OPERAND_PRECEDENCE)
+                return Operation(
+                    "interval", (number, Literal(self.expect_identifier_or_string().upper()))
+                )
             case "BINARY":
-                return self.expression(_COLLATE_PRECEDENCE)
+                return self.parse_expression(_COLLATE_PRECEDENCE)
             case _ if word in _NON_VALUE_WORDS:
                 self.index -= 1
-                raise self.error()
+                raise self.syntax_error_at_next_token()
             case _ if word in _NO_ARGUMENT_WORDS:
                 return Call(word.lower(), ())
             case _:
-                return self._name(token.text)
+                return self._parse_column_reference(token.text)
 
-    def _name(self, first: str) -> Expression:
+    def _parse_column_reference(self, first: str) -> Expression:
         """Parse the rest of a column name, which may be qualified by a table and a database."""
         names = [first]
-        while self.operator("."):
-            if self.operator("*"):
+        while self.accept_operator("."):
+            if self.accept_operator("*"):
                 return Star(names[-1])
-            names.append(self.text())
-        return Word(names[-1], names[-2] if len(names) > 1 else "")
+            names.append(self.expect_identifier_or_string())
+        return BareIdentifier(names[-1], names[-2] if len(names) > 1 else "")
 
     def _parse_case_expression(self) -> Case:
-        subject = None if self.next.is_word("WHEN") else self.expression()
+        subject = None if self.next_token.is_word("WHEN") else self.parse_expression()
         branches = []
-        while self.word("WHEN"):
-            when = self.expression()
+        while self.accept_word("WHEN"):
+            when = self.parse_expression()
             self.expect_word("THEN")
-            branches.append((when, self.expression()))
+            branches.append((when, self.parse_expression()))
         if not branches:
-            raise self.error()
-        otherwise = self.expression() if self.word("ELSE") else Literal(None)
+            raise self.syntax_error_at_next_token()
+        otherwise = self.parse_expression() if self.accept_word("ELSE") else Literal(None)
         self.expect_word("END")
         return Case(subject, tuple(branches), otherwise)
 
-    def _call(self, word: str) -> Expression:
+    def _parse_function_call(self, word: str) -> Expression:
         if word in _UNSUPPORTED_CALLS:
             raise not_supported_error(word)
         if word == "EXISTS":
             self.expect_operator("(")
-            found = Subquery(self.query(), exists=True)
+            found = Subquery(self.parse_subquery(), exists=True)
             self.expect_operator(")")
             return found
         name = word.lower()
         start = self.index + 1
         distinct = self.tokens[start].is_word("DISTINCT")
         arguments = self._parse_argument_list()
-        if self.next.is_word("OVER"):
+        if self.next_token.is_word("OVER"):
             raise not_supported_error("OVER")
-        if name in _FUNCTIONS_WITH_UNIT_ARGUMENT and arguments and isinstance(arguments[0], Word):
+        if (
+            name in _FUNCTIONS_WITH_UNIT_ARGUMENT
+            and arguments
+            and isinstance(arguments[0], BareIdentifier)
+        ):
             arguments = (Literal(arguments[0].text.upper()), *arguments[1:])
         return Call(name, arguments, distinct)
 
     def _parse_argument_list(self) -> tuple[Expression, ...]:
         self.expect_operator("(")
-        if self.operator(")"):
+        if self.accept_operator(")"):
             return ()
-        if self.next.is_word("SELECT"):
-            query = Subquery(self.query())
+        if self.next_token.is_word("SELECT"):
+            query = Subquery(self.parse_subquery())
             self.expect_operator(")")
             return (query,)
-        self.word("DISTINCT")
+        self.accept_word("DISTINCT")
         arguments = [self._parse_argument()]
         # In SUBSTRING(text FROM 2 FOR 3) and EXTRACT(DAY FROM time), FROM and FOR separate
         # arguments like commas.
-        while self.operator(",") or self.word("FROM", "FOR"):
+        while self.accept_operator(",") or self.accept_word("FROM", "FOR"):
             arguments.append(self._parse_argument())
-        if self.word("AS", "USING"):
-            arguments.append(Literal(self._type()))
-        elif self.next.is_word("ORDER", "SEPARATOR"):
-            raise not_supported_error(f"{self.next.text.upper()} in a function")
+        if self.accept_word("AS", "USING"):
+            arguments.append(Literal(self._parse_cast_type()))
+        elif self.next_token.is_word("ORDER", "SEPARATOR"):
+            raise not_supported_error(f"{self.next_token.text.upper()} in a function")
         self.expect_operator(")")
         return tuple(arguments)
 
     def _parse_argument(self) -> Expression:
-        if self.operator("*"):
+        if self.accept_operator("*"):
             return Star()
-        return self.expression()
+        return self.parse_expression()
 
-    def _type(self) -> str:
+    def _parse_cast_type(self) -> str:
         """Parse a type in CAST, such as CHAR(60) or UNSIGNED INTEGER, and return its first word."""
-        name = self.text().upper()
-        if self.operator("("):
-            self.integer()
-            if self.operator(","):
-                self.integer()
+        name = self.expect_identifier_or_string().upper()
+        if self.accept_operator("("):
+            self.expect_integer()
+            if self.accept_operator(","):
+                self.expect_integer()
             self.expect_operator(")")
-        while self.next.kind is Kind.WORD:
-            self.take()
+        while self.next_token.kind is TokenKind.WORD:
+            self.consume_token()
         return name

@@ -23,7 +23,7 @@ from kingbus.mysql.errors import (
     wrong_parameter_count,
 )
 from kingbus.mysql.resultset import Value
-from kingbus.sql.conditions import compare, convert_to_number, is_sql_true
+from kingbus.sql.conditions import apply_sql_operator, convert_to_number, is_sql_true
 from kingbus.sql.session import Session
 
 _FRACTION_DIGITS_MAX: Final = 6
@@ -44,16 +44,16 @@ _INTERVAL_UNIT_DURATIONS: Final = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Function:
-    """An SQL function, which takes from `fewest` to `most` arguments. `type` is its result's column
-    type, or None if that depends on the value.
+class SqlFunction:
+    """An SQL function, which takes from `min_arguments` to `max_arguments` arguments. `type` is its
+    result's column type, or None if that depends on the value.
     """
 
-    fewest: int
-    most: int
+    min_arguments: int
+    max_arguments: int
     call: Callable[[Session, list[Value]], Value]
     type: ColumnType | None = None
-    null: bool = True
+    returns_null_for_null_input: bool = True
     """Whether the result is NULL if any argument is NULL."""
 
 
@@ -278,7 +278,7 @@ def _make_greatest_or_least(operator: str) -> Callable[[Session, list[Value]], V
     def found(_session: Session, arguments: list[Value]) -> Value:
         best, *others = arguments
         for value in others:
-            if compare(operator, [value, best]):
+            if apply_sql_operator(operator, [value, best]):
                 best = value
         return best
 
@@ -298,25 +298,33 @@ def _current_database_name(session: Session, _arguments: list[Value]) -> Value:
 
 
 def _nullif(_session: Session, arguments: list[Value]) -> Value:
-    return None if compare("=", arguments) else arguments[0]
+    return None if apply_sql_operator("=", arguments) else arguments[0]
 
 
-_NOW_FUNCTION = Function(fewest=0, most=1, call=utc_now, type=ColumnType.DATETIME)
-_USER_FUNCTION = Function(fewest=0, most=0, call=_session_user_and_host)
-_DATABASE_FUNCTION = Function(fewest=0, most=0, call=_current_database_name)
-_LOWER_FUNCTION = Function(fewest=1, most=1, call=_wrap_string_function(str.lower))
-_UPPER_FUNCTION = Function(fewest=1, most=1, call=_wrap_string_function(str.upper))
-_CHAR_LENGTH_FUNCTION = Function(fewest=1, most=1, call=_wrap_string_function(len))
-_SUBSTRING_FUNCTION = Function(fewest=2, most=3, call=_substring)
-_CURDATE_FUNCTION = Function(
-    fewest=0,
-    most=0,
+_NOW_FUNCTION = SqlFunction(
+    min_arguments=0, max_arguments=1, call=utc_now, type=ColumnType.DATETIME
+)
+_USER_FUNCTION = SqlFunction(min_arguments=0, max_arguments=0, call=_session_user_and_host)
+_DATABASE_FUNCTION = SqlFunction(min_arguments=0, max_arguments=0, call=_current_database_name)
+_LOWER_FUNCTION = SqlFunction(
+    min_arguments=1, max_arguments=1, call=_wrap_string_function(str.lower)
+)
+_UPPER_FUNCTION = SqlFunction(
+    min_arguments=1, max_arguments=1, call=_wrap_string_function(str.upper)
+)
+_CHAR_LENGTH_FUNCTION = SqlFunction(
+    min_arguments=1, max_arguments=1, call=_wrap_string_function(len)
+)
+_SUBSTRING_FUNCTION = SqlFunction(min_arguments=2, max_arguments=3, call=_substring)
+_CURDATE_FUNCTION = SqlFunction(
+    min_arguments=0,
+    max_arguments=0,
     call=lambda s, _: _format_statement_time(s, [], "%Y-%m-%d"),
     type=ColumnType.DATE,
 )
-_CURTIME_FUNCTION = Function(
-    fewest=0,
-    most=1,
+_CURTIME_FUNCTION = SqlFunction(
+    min_arguments=0,
+    max_arguments=1,
     call=lambda s, given: _format_statement_time(s, given, "%H:%M:%S"),
     type=ColumnType.TIME,
 )
@@ -334,105 +342,165 @@ def _floor(number: int | Decimal) -> int:
     return truncated - 1 if number < truncated else truncated
 
 
-SQL_FUNCTIONS_BY_NAME: Final[dict[str, Function]] = {
-    "abs": Function(fewest=1, most=1, call=_abs),
-    "cast": Function(fewest=2, most=2, call=_sql_cast),
-    "ceil": Function(fewest=1, most=1, call=lambda _, given: -_floor(-convert_to_number(given[0]))),
+SQL_FUNCTIONS_BY_NAME: Final[dict[str, SqlFunction]] = {
+    "abs": SqlFunction(min_arguments=1, max_arguments=1, call=_abs),
+    "cast": SqlFunction(min_arguments=2, max_arguments=2, call=_sql_cast),
+    "ceil": SqlFunction(
+        min_arguments=1,
+        max_arguments=1,
+        call=lambda _, given: -_floor(-convert_to_number(given[0])),
+    ),
     "char_length": _CHAR_LENGTH_FUNCTION,
     "character_length": _CHAR_LENGTH_FUNCTION,
-    "coalesce": Function(fewest=1, most=_ARGUMENTS_MAX, call=_first_non_null_value, null=False),
-    "concat": Function(
-        fewest=1, most=_ARGUMENTS_MAX, call=lambda _, given: "".join(map(str, given))
+    "coalesce": SqlFunction(
+        min_arguments=1,
+        max_arguments=_ARGUMENTS_MAX,
+        call=_first_non_null_value,
+        returns_null_for_null_input=False,
     ),
-    "concat_ws": Function(fewest=2, most=_ARGUMENTS_MAX, call=_concat_ws, null=False),
-    "connection_id": Function(fewest=0, most=0, call=lambda session, _: session.thread_id),
-    "convert": Function(fewest=2, most=2, call=_sql_cast),
-    "convert_tz": Function(fewest=3, most=3, call=_convert_tz, type=ColumnType.DATETIME),
+    "concat": SqlFunction(
+        min_arguments=1,
+        max_arguments=_ARGUMENTS_MAX,
+        call=lambda _, given: "".join(map(str, given)),
+    ),
+    "concat_ws": SqlFunction(
+        min_arguments=2,
+        max_arguments=_ARGUMENTS_MAX,
+        call=_concat_ws,
+        returns_null_for_null_input=False,
+    ),
+    "connection_id": SqlFunction(
+        min_arguments=0, max_arguments=0, call=lambda session, _: session.thread_id
+    ),
+    "convert": SqlFunction(min_arguments=2, max_arguments=2, call=_sql_cast),
+    "convert_tz": SqlFunction(
+        min_arguments=3, max_arguments=3, call=_convert_tz, type=ColumnType.DATETIME
+    ),
     "curdate": _CURDATE_FUNCTION,
     "current_date": _CURDATE_FUNCTION,
-    "current_role": Function(fewest=0, most=0, call=lambda _session, _: "NONE"),
+    "current_role": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: "NONE"),
     "current_time": _CURTIME_FUNCTION,
     "current_timestamp": _NOW_FUNCTION,
-    "current_user": Function(
-        fewest=0, most=0, call=lambda session, _: f"{session.user}@{session.account_host}"
+    "current_user": SqlFunction(
+        min_arguments=0,
+        max_arguments=0,
+        call=lambda session, _: f"{session.user}@{session.account_host}",
     ),
     "curtime": _CURTIME_FUNCTION,
     "database": _DATABASE_FUNCTION,
-    "floor": Function(fewest=1, most=1, call=lambda _, given: _floor(convert_to_number(given[0]))),
-    "found_rows": Function(fewest=0, most=0, call=lambda _session, _: 0),
-    "from_unixtime": Function(fewest=1, most=1, call=_from_unixtime, type=ColumnType.DATETIME),
-    "greatest": Function(fewest=2, most=_ARGUMENTS_MAX, call=_make_greatest_or_least(">")),
-    "if": Function(
-        fewest=3,
-        most=3,
-        call=lambda _, given: given[1] if is_sql_true(given[0]) else given[2],
-        null=False,
+    "floor": SqlFunction(
+        min_arguments=1, max_arguments=1, call=lambda _, given: _floor(convert_to_number(given[0]))
     ),
-    "ifnull": Function(fewest=2, most=2, call=_first_non_null_value, null=False),
-    "instr": Function(
-        fewest=2,
-        most=2,
+    "found_rows": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: 0),
+    "from_unixtime": SqlFunction(
+        min_arguments=1, max_arguments=1, call=_from_unixtime, type=ColumnType.DATETIME
+    ),
+    "greatest": SqlFunction(
+        min_arguments=2, max_arguments=_ARGUMENTS_MAX, call=_make_greatest_or_least(">")
+    ),
+    "if": SqlFunction(
+        min_arguments=3,
+        max_arguments=3,
+        call=lambda _, given: given[1] if is_sql_true(given[0]) else given[2],
+        returns_null_for_null_input=False,
+    ),
+    "ifnull": SqlFunction(
+        min_arguments=2,
+        max_arguments=2,
+        call=_first_non_null_value,
+        returns_null_for_null_input=False,
+    ),
+    "instr": SqlFunction(
+        min_arguments=2,
+        max_arguments=2,
         call=lambda _, given: str(given[0]).lower().find(str(given[1]).lower()) + 1,
     ),
-    "isnull": Function(fewest=1, most=1, call=lambda _, given: int(given[0] is None), null=False),
-    "last_insert_id": Function(fewest=0, most=0, call=lambda _session, _: 0),
+    "isnull": SqlFunction(
+        min_arguments=1,
+        max_arguments=1,
+        call=lambda _, given: int(given[0] is None),
+        returns_null_for_null_input=False,
+    ),
+    "last_insert_id": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: 0),
     "lcase": _LOWER_FUNCTION,
-    "least": Function(fewest=2, most=_ARGUMENTS_MAX, call=_make_greatest_or_least("<")),
-    "left": Function(
-        fewest=2,
-        most=2,
+    "least": SqlFunction(
+        min_arguments=2, max_arguments=_ARGUMENTS_MAX, call=_make_greatest_or_least("<")
+    ),
+    "left": SqlFunction(
+        min_arguments=2,
+        max_arguments=2,
         call=lambda _, given: str(given[0])[: max(0, int(convert_to_number(given[1])))],
     ),
-    "length": Function(
-        fewest=1, most=1, call=_wrap_string_function(lambda text: len(text.encode()))
+    "length": SqlFunction(
+        min_arguments=1,
+        max_arguments=1,
+        call=_wrap_string_function(lambda text: len(text.encode())),
     ),
     "localtime": _NOW_FUNCTION,
     "localtimestamp": _NOW_FUNCTION,
-    "locate": Function(
-        fewest=2,
-        most=2,
+    "locate": SqlFunction(
+        min_arguments=2,
+        max_arguments=2,
         call=lambda _, given: str(given[1]).lower().find(str(given[0]).lower()) + 1,
     ),
     "lower": _LOWER_FUNCTION,
-    "ltrim": Function(fewest=1, most=1, call=_wrap_string_function(lambda text: text.lstrip(" "))),
+    "ltrim": SqlFunction(
+        min_arguments=1, max_arguments=1, call=_wrap_string_function(lambda text: text.lstrip(" "))
+    ),
     "mid": _SUBSTRING_FUNCTION,
-    "mod": Function(fewest=2, most=2, call=lambda _, given: compare("%", given)),
+    "mod": SqlFunction(
+        min_arguments=2, max_arguments=2, call=lambda _, given: apply_sql_operator("%", given)
+    ),
     "now": _NOW_FUNCTION,
-    "nullif": Function(fewest=2, most=2, call=_nullif, null=False),
-    "quote": Function(fewest=1, most=1, call=_wrap_string_function(_quote_string_literal)),
-    "replace": Function(fewest=3, most=3, call=_replace),
-    "right": Function(
-        fewest=2,
-        most=2,
+    "nullif": SqlFunction(
+        min_arguments=2, max_arguments=2, call=_nullif, returns_null_for_null_input=False
+    ),
+    "quote": SqlFunction(
+        min_arguments=1, max_arguments=1, call=_wrap_string_function(_quote_string_literal)
+    ),
+    "replace": SqlFunction(min_arguments=3, max_arguments=3, call=_replace),
+    "right": SqlFunction(
+        min_arguments=2,
+        max_arguments=2,
         call=lambda _, given: (
             str(given[0])[-int(convert_to_number(given[1])) :]
             if convert_to_number(given[1]) >= 1
             else ""
         ),
     ),
-    "round": Function(fewest=1, most=2, call=_sql_round),
-    "row_count": Function(fewest=0, most=0, call=lambda _session, _: -1),
-    "rtrim": Function(fewest=1, most=1, call=_wrap_string_function(lambda text: text.rstrip(" "))),
+    "round": SqlFunction(min_arguments=1, max_arguments=2, call=_sql_round),
+    "row_count": SqlFunction(min_arguments=0, max_arguments=0, call=lambda _session, _: -1),
+    "rtrim": SqlFunction(
+        min_arguments=1, max_arguments=1, call=_wrap_string_function(lambda text: text.rstrip(" "))
+    ),
     "schema": _DATABASE_FUNCTION,
     "session_user": _USER_FUNCTION,
     "substr": _SUBSTRING_FUNCTION,
     "substring": _SUBSTRING_FUNCTION,
-    "substring_index": Function(fewest=3, most=3, call=_substring_index),
+    "substring_index": SqlFunction(min_arguments=3, max_arguments=3, call=_substring_index),
     "sysdate": _NOW_FUNCTION,
     "system_user": _USER_FUNCTION,
-    "time_to_sec": Function(fewest=1, most=1, call=_time_to_sec),
-    "timediff": Function(fewest=2, most=2, call=_sql_timediff, type=ColumnType.TIME),
-    "timestampdiff": Function(fewest=3, most=3, call=_sql_timestampdiff),
-    "trim": Function(fewest=1, most=1, call=_wrap_string_function(lambda text: text.strip(" "))),
+    "time_to_sec": SqlFunction(min_arguments=1, max_arguments=1, call=_time_to_sec),
+    "timediff": SqlFunction(
+        min_arguments=2, max_arguments=2, call=_sql_timediff, type=ColumnType.TIME
+    ),
+    "timestampdiff": SqlFunction(min_arguments=3, max_arguments=3, call=_sql_timestampdiff),
+    "trim": SqlFunction(
+        min_arguments=1, max_arguments=1, call=_wrap_string_function(lambda text: text.strip(" "))
+    ),
     "ucase": _UPPER_FUNCTION,
-    "unix_timestamp": Function(fewest=0, most=1, call=_unix_timestamp),
+    "unix_timestamp": SqlFunction(min_arguments=0, max_arguments=1, call=_unix_timestamp),
     "upper": _UPPER_FUNCTION,
     "user": _USER_FUNCTION,
     "utc_date": _CURDATE_FUNCTION,
     "utc_time": _CURTIME_FUNCTION,
     "utc_timestamp": _NOW_FUNCTION,
-    "uuid": Function(fewest=0, most=0, call=lambda _session, _: str(uuid.uuid4())),
-    "version": Function(fewest=0, most=0, call=lambda session, _: session.properties.version),
+    "uuid": SqlFunction(
+        min_arguments=0, max_arguments=0, call=lambda _session, _: str(uuid.uuid4())
+    ),
+    "version": SqlFunction(
+        min_arguments=0, max_arguments=0, call=lambda session, _: session.properties.version
+    ),
 }
 
 _UNSUPPORTED_FUNCTIONS: Final = (
@@ -453,7 +521,7 @@ instead of 1305 (does not exist).
 """
 
 
-def look_up_sql_function(name: str, arguments: Sequence[object]) -> Function:
+def look_up_sql_function(name: str, arguments: Sequence[object]) -> SqlFunction:
     """Look up an SQL function and check its number of arguments.
 
     Raises error 1235 if the function is unsupported, 1305 if it is unknown, and 1582 for a wrong
@@ -466,16 +534,18 @@ def look_up_sql_function(name: str, arguments: Sequence[object]) -> Function:
             if f" {name} " in _UNSUPPORTED_FUNCTIONS
             else unknown_function(name)
         )
-    if not found.fewest <= len(arguments) <= found.most:
+    if not found.min_arguments <= len(arguments) <= found.max_arguments:
         raise wrong_parameter_count(name)
     return found
 
 
-def called(name: str, function: Function, session: Session, arguments: list[Value]) -> Value:
+def call_sql_function(
+    name: str, function: SqlFunction, session: Session, arguments: list[Value]
+) -> Value:
     """Call an SQL function with evaluated arguments. Raises error 1690 if the result is out of
     range.
     """
-    if function.null and None in arguments:
+    if function.returns_null_for_null_input and None in arguments:
         return None
     try:
         return function.call(session, arguments)

@@ -88,7 +88,7 @@ def _has_only_ascending_numbers(piece: str) -> bool:
     return bool((found[1:] >= found[:-1]).all())
 
 
-async def gtid_set(value: Value, budget: StatementBudget) -> GtidSet:
+async def parse_gtid_set_in_budget(value: Value, budget: StatementBudget) -> GtidSet:
     """Parse a GTID set within the statement's budget. Raises error 1772 if it is malformed, and
     3170 if it is too large.
     """
@@ -136,14 +136,20 @@ async def gtid_subset(first: Value, second: Value, budget: StatementBudget) -> i
     """Implement GTID_SUBSET: return 1 if the first set is a subset of the second, and otherwise
     0.
     """
-    sets = await gtid_set(first, budget), await gtid_set(second, budget)
+    sets = (
+        await parse_gtid_set_in_budget(first, budget),
+        await parse_gtid_set_in_budget(second, budget),
+    )
     budget.charge_steps((len(str(first)) + len(str(second))) // 256, "GTID sets")
     return int(sets[1].contains(sets[0]))
 
 
 async def gtid_subtract(first: Value, second: Value, budget: StatementBudget) -> str:
     """Implement GTID_SUBTRACT: return the GTIDs of the first set that are not in the second."""
-    sets = await gtid_set(first, budget), await gtid_set(second, budget)
+    sets = (
+        await parse_gtid_set_in_budget(first, budget),
+        await parse_gtid_set_in_budget(second, budget),
+    )
     budget.charge_steps((len(str(first)) + len(str(second))) // 64, "GTID sets")
     if budget.should_yield:
         await budget.turn()

@@ -12,10 +12,10 @@ from kingbus.mysql.errors import (
     unknown_prepared_stmt_error,
 )
 from kingbus.mysql.memory import Share, text_memory_size
-from kingbus.sql.statements import parse
+from kingbus.sql.statements import parse_sql_statement
 from kingbus.sql.syntax_tree import Select
-from kingbus.sql.tables import check_tables
-from kingbus.sql.tokens import Kind, tokenize_sql
+from kingbus.sql.tables import require_only_system_tables
+from kingbus.sql.tokens import TokenKind, tokenize_sql
 
 PREPARED_STATEMENTS_MAX: Final = 256
 """The maximum number of prepared statements per connection. Connection pools keep a few dozen open
@@ -44,20 +44,22 @@ class PreparedStatements:
         """Check and store a statement, and return its new id.
 
         Raises error 1461 if there are too many statements, error 1235 if the statement has
-        parameters, and the errors of `parse`.
+        parameters, and the errors of `parse_sql_statement`.
         """
-        if any(token.text == "?" and token.kind is Kind.OPERATOR for token in tokenize_sql(sql)):
+        if any(
+            token.text == "?" and token.kind is TokenKind.OPERATOR for token in tokenize_sql(sql)
+        ):
             raise not_supported_error("a prepared statement with ? parameter markers")
-        statement = parse(sql)
+        statement = parse_sql_statement(sql)
         if isinstance(statement, Select):
-            check_tables(statement)
+            require_only_system_tables(statement)
         # Count the statement's size in memory rather than its length, because a character can take
         # four bytes.
         characters = self._share.held + text_memory_size(sql)
         if len(self._texts) >= PREPARED_STATEMENTS_MAX or characters > PREPARED_TOTAL_CHARS_MAX:
             raise too_many_statements(PREPARED_STATEMENTS_MAX)
         self._last_id = self._last_id % 0xFFFFFFFF + 1
-        self._share.hold(characters)
+        self._share.set_reserved_bytes(characters)
         self._texts[self._last_id] = sql
         return self._last_id
 
@@ -72,9 +74,11 @@ class PreparedStatements:
         """Remove a prepared statement if it exists. COM_STMT_CLOSE has no reply, so an unknown id
         is not an error.
         """
-        self._share.hold(self._share.held - text_memory_size(self._texts.pop(statement_id, "")))
+        self._share.set_reserved_bytes(
+            self._share.held - text_memory_size(self._texts.pop(statement_id, ""))
+        )
 
     def clear(self) -> None:
         """Forget all statements."""
         self._texts.clear()
-        self._share.hold(0)
+        self._share.set_reserved_bytes(0)

@@ -17,17 +17,17 @@ from kingbus.mysql.errors import (
     wrong_variable_value_error,
 )
 from kingbus.mysql.resultset import ResultSet, Value
-from kingbus.sql.administration import Note, changes_own_password, execute_admin_statement
+from kingbus.sql.administration import SqlWarningNote, changes_own_password, execute_admin_statement
 from kingbus.sql.audit_text import (
     describe_change_for_audit,
     describe_refusal_for_audit,
     has_for_channel_clause,
 )
 from kingbus.sql.budget import StatementBudget
-from kingbus.sql.evaluation import Scope, evaluate, evaluate_all
+from kingbus.sql.evaluation import EvaluationScope, evaluate, evaluate_all
 from kingbus.sql.failover_tools import variables_to_report_off
 from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME, utc_now
-from kingbus.sql.select_results import ROW_CHARS_MAX, select
+from kingbus.sql.select_results import ROW_CHARS_MAX, execute_select
 from kingbus.sql.session import (
     BinlogEventRow,
     Connections,
@@ -36,22 +36,22 @@ from kingbus.sql.session import (
     ServerProperties,
     Session,
 )
-from kingbus.sql.show_results import show, warnings
+from kingbus.sql.show_results import show, show_warnings_result
 from kingbus.sql.statements import (
     Assignment,
-    Do,
+    DoStatement,
     Kill,
-    Nothing,
+    NoOpStatement,
     PurgeLogs,
-    Set,
-    Show,
+    SetStatement,
+    ShowStatement,
     Statement,
-    Transaction,
+    TransactionControlStatement,
     UnsupportedAdminStatement,
     Use,
-    parse,
+    parse_sql_statement,
 )
-from kingbus.sql.syntax_tree import Call, Select, Word
+from kingbus.sql.syntax_tree import BareIdentifier, Call, Select
 from kingbus.sql.user_variables import TooManyVariablesError
 
 __all__ = [
@@ -61,7 +61,7 @@ __all__ = [
     "RegisteredReplica",
     "ServerProperties",
     "Session",
-    "answer",
+    "execute_sql_statement",
 ]
 
 _LONG_STATEMENT_CHARS = 4096
@@ -72,19 +72,21 @@ tasks.
 _UTC_TIME_ZONE_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
 
 
-async def answer(sql: str, *, session: Session, connections: Connections) -> ResultSet | None:
+async def execute_sql_statement(
+    sql: str, *, session: Session, connections: Connections
+) -> ResultSet | None:
     """Execute one statement and return its result set, or None for an OK reply.
 
     Raises MySQLError, after which the connection stays open.
     """
     try:
-        statement = parse(sql)
-        if isinstance(statement, Show) and statement.what in {"warnings", "errors"}:
-            return warnings(statement, session)
-        session.notes, session.error = (), None
+        statement = parse_sql_statement(sql)
+        if isinstance(statement, ShowStatement) and statement.show_kind in {"warnings", "errors"}:
+            return show_warnings_result(statement, session)
+        session.warning_notes, session.error = (), None
         session.statement_time = session.clock()
         session.system_variables.switched_off = variables_to_report_off(sql)
-        scope = Scope(session=session, connections=connections, budget=StatementBudget())
+        scope = EvaluationScope(session=session, connections=connections, budget=StatementBudget())
         if len(sql) > _LONG_STATEMENT_CHARS:
             # Let other tasks run now, because parsing a long statement has already taken a while.
             await scope.budget.turn()
@@ -95,24 +97,26 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
     except MySQLError as error:
         # Keep only the code and message. The exception's traceback would keep the statement in
         # memory, and the statement may contain a password.
-        session.notes, session.error = (), (error.code, error.message)
+        session.warning_notes, session.error = (), (error.code, error.message)
         raise
 
 
-async def _execute_audited(change: str, statement: Statement, scope: Scope) -> ResultSet | None:
+async def _execute_audited(
+    change: str, statement: Statement, scope: EvaluationScope
+) -> ResultSet | None:
     """Execute a statement that changes the cluster, and add it to the audit log before replying,
     even if it is refused.
     """
     administration = scope.session.properties.administration
     note = partial(
-        administration.note,
+        administration.write_audit_log_entry,
         change,
         by=scope.session,
         names_channel=has_for_channel_clause(statement),
     )
     try:
-        await administration.catch_up()
-        scope.session.check_login()
+        await administration.wait_for_latest_users()
+        scope.session.revalidate_login()
         result = await _execute(statement, scope)
     except MySQLError as error:
         await note(refusal=describe_refusal_for_audit(statement, error))
@@ -121,55 +125,56 @@ async def _execute_audited(change: str, statement: Statement, scope: Scope) -> R
     return result
 
 
-async def _execute(statement: Statement, scope: Scope) -> ResultSet | None:
+async def _execute(statement: Statement, scope: EvaluationScope) -> ResultSet | None:
     session = scope.session
     match statement:
         case Select():
-            return await select(statement, scope)
-        case Set(assignments=assignments):
+            return await execute_select(statement, scope)
+        case SetStatement(assignments=assignments):
             for assignment in assignments:
                 await _execute_assignment(assignment, scope)
             return None
-        case Show():
+        case ShowStatement():
             return await show(statement, scope)
-        case Do(expressions=expressions):
+        case DoStatement(expressions=expressions):
             await evaluate_all(expressions, scope, ROW_CHARS_MAX, of="do")
             return None
         case Kill(thread_id=thread_id, query_only=query_only):
             scope.connections.kill(thread_id, by=session, query_only=query_only)
             return None
         case Use(database=database):
-            session.use(database)
+            session.use_database(database)
             return None
-        case Nothing():
+        case NoOpStatement():
             return None
-        case Transaction(is_open=is_open):
+        case TransactionControlStatement(is_open=is_open):
             session.in_transaction = is_open
             return None
         case PurgeLogs() as purge:
-            session.require(OPERATE, privilege="SUPER or BINLOG_ADMIN")
-            session.notes = await _execute_purge_logs(purge, scope)
+            session.require_any_right(OPERATE, privilege="SUPER or BINLOG_ADMIN")
+            session.warning_notes = await _execute_purge_logs(purge, scope)
             return None
         case UnsupportedAdminStatement(name=name, privilege=privilege):
-            session.require(ADMIN, privilege=privilege)
+            session.require_any_right(ADMIN, privilege=privilege)
             raise not_supported_error(name)
         case administered:
-            session.notes = await execute_admin_statement(
+            session.warning_notes = await execute_admin_statement(
                 administered, by=session, administration=session.properties.administration
             )
             session.changed_password = changes_own_password(administered, session)
             return None
 
 
-async def _execute_purge_logs(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
+async def _execute_purge_logs(purge: PurgeLogs, scope: EvaluationScope) -> Sequence[SqlWarningNote]:
     session = scope.session
-    if purge.before is None:
+    if purge.before_time is None:
         # Remove any directory from the file name, because MySQL also accepts the path as its index
         # file lists it.
         return await session.properties.purge_binlogs(to=purge.to.rpartition("/")[2])
-    value = await evaluate(purge.before, scope)
+    value = await evaluate(purge.before_time, scope)
     is_ours = (
-        isinstance(purge.before, Call) and SQL_FUNCTIONS_BY_NAME[purge.before.name].call is utc_now
+        isinstance(purge.before_time, Call)
+        and SQL_FUNCTIONS_BY_NAME[purge.before_time.name].call is utc_now
     )
     zone = session.system_variables.get("time_zone")
     if not is_ours and str(zone).upper() not in _UTC_TIME_ZONE_NAMES:
@@ -180,13 +185,13 @@ async def _execute_purge_logs(purge: PurgeLogs, scope: Scope) -> Sequence[Note]:
         before = parse_time(str(value))
     except ValueError:
         raise incorrect_datetime("NULL" if value is None else str(value)) from None
-    return await session.properties.purge_binlogs(before=max(0.0, before - purge.seconds))
+    return await session.properties.purge_binlogs(before=max(0.0, before - purge.interval_seconds))
 
 
 # The code below executes SET statements, which assign user variables and session variables.
 
 
-async def _execute_assignment(assignment: Assignment, scope: Scope) -> None:
+async def _execute_assignment(assignment: Assignment, scope: EvaluationScope) -> None:
     name, expression, session = assignment.name, assignment.value, scope.session
     variables = session.system_variables
     if assignment.scope == "user":
@@ -199,7 +204,7 @@ async def _execute_assignment(assignment: Assignment, scope: Scope) -> None:
         value = await evaluate(expression, scope)
         for part in ("client", "connection", "results"):
             variables.set(f"character_set_{part}", value, scope="session")
-    elif isinstance(expression, Word):
+    elif isinstance(expression, BareIdentifier):
         if expression.text.upper() == "DEFAULT":
             variables.set_default(name)
         else:

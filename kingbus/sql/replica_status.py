@@ -12,7 +12,7 @@ from kingbus.mysql.resultset import Column, ResultSet, Value
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReceiverRow:
+class ReplicaStatusValues:
     """The state of the relay's replication from its source, as SHOW REPLICA STATUS needs it.
     `state` is "running", "connecting", "error" or "stopped".
     """
@@ -65,7 +65,9 @@ _NULLABLE_COLUMNS = frozenset({"Seconds_Behind_Source", "SQL_Remaining_Delay"})
 _IRREGULAR_OLD_COLUMN_NAMES = {"Get_Source_public_key": "Get_master_public_key"}
 
 
-def replica_status(receivers: Iterable[ReceiverRow | None], *, old_words: bool) -> ResultSet:
+def show_replica_status_result(
+    receivers: Iterable[ReplicaStatusValues | None], *, old_words: bool
+) -> ResultSet:
     """Build the result with one row for each channel that has a source. `old_words` selects the
     column names of SHOW SLAVE STATUS.
     """
@@ -73,7 +75,7 @@ def replica_status(receivers: Iterable[ReceiverRow | None], *, old_words: bool) 
     row = (
         rows[0]
         if rows
-        else _build_status_row(ReceiverRow(state="stopped", host="", port=0, user=""))
+        else _build_status_row(ReplicaStatusValues(state="stopped", host="", port=0, user=""))
     )
     columns = [
         Column(
@@ -98,7 +100,7 @@ def legacy_column_name(name: str) -> str:
     )
 
 
-def _build_status_row(shown: ReceiverRow) -> dict[str, Value]:
+def _build_status_row(shown: ReplicaStatusValues) -> dict[str, Value]:
     state, running = _IO_THREAD_STATE_TEXTS.get(shown.state, ("", "No"))
     return {
         "Replica_IO_State": state,
@@ -159,7 +161,7 @@ def _build_status_row(shown: ReceiverRow) -> dict[str, Value]:
     }
 
 
-def _build_tls_columns(shown: ReceiverRow) -> dict[str, Value]:
+def _build_tls_columns(shown: ReplicaStatusValues) -> dict[str, Value]:
     return {
         "Source_SSL_Allowed": "No" if shown.tls_mode == "disabled" else "Yes",
         "Source_SSL_CA_File": shown.tls_ca,

@@ -11,9 +11,16 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.mysql.errors import MySQLError, not_supported_error
-from kingbus.sql.statements import Assignment, Kill, Set, Show, Statement, parse
-from kingbus.sql.syntax_tree import Literal, Select, Word
-from kingbus.sql.tokens import Kind, tokenize_sql
+from kingbus.sql.statements import (
+    Assignment,
+    Kill,
+    SetStatement,
+    ShowStatement,
+    Statement,
+    parse_sql_statement,
+)
+from kingbus.sql.syntax_tree import BareIdentifier, Literal, Select
+from kingbus.sql.tokens import TokenKind, tokenize_sql
 
 
 class Route(Enum):
@@ -66,7 +73,7 @@ class RoutedStatement:
 
     route: Route
     statement: Statement | None = None
-    is_known: bool = False
+    is_answerable_without_source: bool = False
     """Whether the relay answers the statement itself while the source is down. Binlog clients send
     such statements before a dump.
     """
@@ -224,7 +231,9 @@ def first_words(sql: str) -> tuple[str, str, str]:
     return found[1].upper(), found[2].upper(), found[3].upper()
 
 
-def route_of(sql: str, *, is_server: bool = False, database: str = "") -> RoutedStatement:
+def choose_statement_route(
+    sql: str, *, is_server: bool = False, database: str = ""
+) -> RoutedStatement:
     """Choose the route for a statement.
 
     `is_server` says that the client may be a replica, and `database` is the session's current
@@ -262,12 +271,12 @@ def route_of(sql: str, *, is_server: bool = False, database: str = "") -> Routed
     match statement := _try_parse(sql):
         case Select():
             return _route_select(statement, sql)
-        case Show():
+        case ShowStatement():
             return _route_show(statement)
-        case Set():
+        case SetStatement():
             return _route_set(statement, is_server=is_server)
         case Kill():
-            return RoutedStatement(Route.KILL, statement, is_known=True)
+            return RoutedStatement(Route.KILL, statement, is_answerable_without_source=True)
         # The relay cannot parse this SHOW statement, so its route is chosen by its first words.
         case None if first == "SHOW":
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
@@ -297,7 +306,7 @@ def _may_change_source_binlog(sql: str, first: str) -> bool:
 
 def _try_parse(sql: str) -> Statement | None:
     try:
-        return parse(sql)
+        return parse_sql_statement(sql)
     except MySQLError:
         return None
 
@@ -318,17 +327,17 @@ def _route_by_tables(sql: str, database: str) -> Route | None:
     return None
 
 
-def _route_show(show: Show) -> RoutedStatement:
-    if show.what == "replica status" and show.old_words:
+def _route_show(show: ShowStatement) -> RoutedStatement:
+    if show.show_kind == "replica status" and show.uses_master_slave_terms:
         return RoutedStatement(Route.SLAVE_STATUS, show)
-    name = (show.pattern or "").lower().replace("\\_", "_") if show.what == "variables" else ""
+    name = (show.pattern or "").lower().replace("\\_", "_") if show.show_kind == "variables" else ""
     if name in SEMI_SYNC_ENABLED_VARIABLES:
         # The relay itself answers whether semi-sync is enabled, because the client will replicate
         # from the relay. The source may lack the plugin, or know the variable only under its other
         # name (`master` or `source`).
         return RoutedStatement(Route.RELAY, show)
     is_known = name in _LOCALLY_ANSWERED_VARIABLES or name.startswith("rpl_semi_sync_")
-    return RoutedStatement(_ROUTES_BY_SHOW_KIND.get(show.what, Route.SOURCE), show, is_known)
+    return RoutedStatement(_ROUTES_BY_SHOW_KIND.get(show.show_kind, Route.SOURCE), show, is_known)
 
 
 def _route_select(select: Select, sql: str) -> RoutedStatement:
@@ -338,22 +347,22 @@ def _route_select(select: Select, sql: str) -> RoutedStatement:
     may_be_label = False
     for token in tokens:
         match token.kind:
-            case Kind.SYSTEM_VARIABLE:
+            case TokenKind.SYSTEM_VARIABLE:
                 is_known = token.text in _LOCALLY_ANSWERED_VARIABLES
-            case Kind.USER_VARIABLE:
+            case TokenKind.USER_VARIABLE:
                 is_known = _DUMP_VARIABLE_PATTERN.fullmatch(token.text) is not None
-            case Kind.WORD | Kind.QUOTED | Kind.STRING:
+            case TokenKind.WORD | TokenKind.QUOTED | TokenKind.STRING:
                 is_known = may_be_label or token.is_word(*_LOCALLY_ANSWERED_KEYWORDS)
             # Leave arithmetic to the source, because the result depends on the source's settings.
             case _:
                 is_known = token.text not in {"+", "-", "*", "/", "%"}
         if not is_known:
             return RoutedStatement(Route.SOURCE, select)
-        may_be_label = token.is_word("AS") or token.kind is Kind.SYSTEM_VARIABLE
-    return RoutedStatement(Route.SOURCE, select, is_known=True)
+        may_be_label = token.is_word("AS") or token.kind is TokenKind.SYSTEM_VARIABLE
+    return RoutedStatement(Route.SOURCE, select, is_answerable_without_source=True)
 
 
-def _route_set(statement: Set, *, is_server: bool) -> RoutedStatement:
+def _route_set(statement: SetStatement, *, is_server: bool) -> RoutedStatement:
     assignments = statement.assignments
     others = [
         assignment
@@ -362,9 +371,11 @@ def _route_set(statement: Set, *, is_server: bool) -> RoutedStatement:
     ]
     if len(others) < len(assignments):
         route = Route.RELAY if is_server and not others else Route.BOTH
-        return RoutedStatement(route, statement, is_known=True)
+        return RoutedStatement(route, statement, is_answerable_without_source=True)
     return RoutedStatement(
-        Route.SOURCE, statement, is_known=bool(others) and all(map(_can_be_deferred, others))
+        Route.SOURCE,
+        statement,
+        is_answerable_without_source=bool(others) and all(map(_can_be_deferred, others)),
     )
 
 
@@ -372,7 +383,7 @@ def _can_be_deferred(assignment: Assignment) -> bool:
     """Return whether an assignment can be sent to the source later: it has the same effect then,
     and the source is unlikely to refuse it.
     """
-    if not isinstance(assignment.value, Literal | Word):
+    if not isinstance(assignment.value, Literal | BareIdentifier):
         return False
     if assignment.scope == "session":
         return _DEFERRABLE_SETTING_PATTERN.fullmatch(assignment.name) is not None

@@ -15,16 +15,24 @@ from kingbus.mysql.errors import MySQLError, relay_has_no_tables_error
 from kingbus.mysql.resultset import Column, ResultSet, Value
 from kingbus.sql.conditions import is_sql_true
 from kingbus.sql.evaluation import (
+    EvaluationScope,
     Row,
-    Scope,
-    check,
+    check_columns_exist,
     describe_result_column,
     evaluate,
     evaluate_all,
     has_aggregate,
 )
 from kingbus.sql.session import DATABASES
-from kingbus.sql.syntax_tree import Expression, Literal, Operation, Select, Star, Table, Word
+from kingbus.sql.syntax_tree import (
+    BareIdentifier,
+    Expression,
+    Literal,
+    Operation,
+    Select,
+    Star,
+    Table,
+)
 from kingbus.sql.tables import generate_system_table
 
 ROW_CHARS_MAX: Final = 8 << 20
@@ -57,52 +65,52 @@ _NUMERIC_COLUMN_TYPES: Final = frozenset(
 )
 
 SelectListItems = Sequence[tuple[Expression, str]]
-_RowsWithScopes = list[tuple[list[Value], Scope]]
+_RowsWithScopes = list[tuple[list[Value], EvaluationScope]]
 """A list of result rows, each with the scope (source row or group) in which its values were
 evaluated.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class _FromRows:
+class _FromClauseResult:
     """The joined rows of a FROM clause, a scope with their columns, and each column's table
     alias.
     """
 
-    scope: Scope
+    scope: EvaluationScope
     rows: Sequence[Row]
     aliases: tuple[str, ...]
 
 
-async def select(query: Select, scope: Scope) -> ResultSet:
+async def execute_select(query: Select, scope: EvaluationScope) -> ResultSet:
     """Execute a SELECT and return its result set. Raises MySQLError."""
-    scope = replace(scope, query=_subquery_rows)
+    scope = replace(scope, run_subquery=_subquery_rows)
     await _charge_budget_and_yield(scope, _BUDGET_STEPS_PER_QUERY, "queries")
-    if not query.tables and not query.union and not query.order and query.where is None:
+    if not query.tables and not query.union and not query.order_by and query.where is None:
         return await _select_without_tables(query, scope)
     if not query.union:
         columns, rows = await _run_query_block(query, scope)
         return ResultSet(columns=_widen_column_types(columns, rows), rows=rows)
-    columns, rows = await _run_query_block(replace(query, order=(), limit=None, offset=0), scope)
+    columns, rows = await _run_query_block(replace(query, order_by=(), limit=None, offset=0), scope)
     columns, rows = await _apply_unions(query, columns, rows, scope)
-    bare = replace(scope, columns=(), names={}, row=(), rows=None)
+    bare = replace(scope, columns=(), column_indexes_by_name={}, row=(), rows=None)
     made = await _apply_order_by(query, columns, [(list(row), bare) for row in rows])
     return ResultSet(columns=_widen_column_types(columns, rows), rows=_apply_limit(query, made))
 
 
-async def _charge_budget_and_yield(scope: Scope, steps: int, of: str) -> None:
+async def _charge_budget_and_yield(scope: EvaluationScope, steps: int, of: str) -> None:
     scope.budget.charge_steps(steps, of)
     if scope.budget.should_yield:
         await scope.budget.turn()
 
 
-def _fold_case(value: Value, scope: Scope, of: str) -> Value:
+def _fold_case(value: Value, scope: EvaluationScope, of: str) -> Value:
     """Return a string in lower case, so that GROUP BY and ORDER BY ignore case, and count the copy
     against the statement's text limit. Values of other types are returned unchanged.
     """
     if not isinstance(value, str):
         return value
-    scope.budget.make(len(value), of)
+    scope.budget.charge_generated_text(len(value), of)
     return value.lower()
 
 
@@ -124,7 +132,7 @@ def _widen_column_types(columns: Sequence[Column], rows: Sequence[Row]) -> Seque
     return found
 
 
-async def _select_without_tables(query: Select, scope: Scope) -> ResultSet:
+async def _select_without_tables(query: Select, scope: EvaluationScope) -> ResultSet:
     """Answer a SELECT without tables, which has at most one row. Most clients send only such
     queries.
     """
@@ -146,18 +154,18 @@ async def _select_without_tables(query: Select, scope: Scope) -> ResultSet:
     )
 
 
-async def _subquery_rows(query: Select, scope: Scope) -> Sequence[Row]:
+async def _subquery_rows(query: Select, scope: EvaluationScope) -> Sequence[Row]:
     """Execute a subquery, which may refer to columns of the outer query, and return its rows."""
-    inner = replace(scope, outer=scope, columns=(), names={}, row=None, rows=None)
-    return (await select(query, inner)).rows
+    inner = replace(scope, outer=scope, columns=(), column_indexes_by_name={}, row=None, rows=None)
+    return (await execute_select(query, inner)).rows
 
 
 async def _apply_unions(
-    query: Select, columns: Sequence[Column], rows: Sequence[Row], scope: Scope
+    query: Select, columns: Sequence[Column], rows: Sequence[Row], scope: EvaluationScope
 ) -> tuple[Sequence[Column], Sequence[Row]]:
     rows = list(rows)
     for other, keeps_equal in query.union:
-        found = await select(other, scope)
+        found = await execute_select(other, scope)
         if len(found.columns) != len(columns):
             raise MySQLError(
                 1222,
@@ -185,7 +193,9 @@ def _union_column(one: Column, other: Column) -> Column:
 # The code below evaluates the FROM clause of a SELECT, including its joins.
 
 
-async def _evaluate_from_clause(tables: Sequence[Table], scope: Scope) -> _FromRows:
+async def _evaluate_from_clause(
+    tables: Sequence[Table], scope: EvaluationScope
+) -> _FromClauseResult:
     columns: list[Column] = []
     names: dict[str, int] = {}
     rows: Sequence[Row] = [()]
@@ -193,13 +203,13 @@ async def _evaluate_from_clause(tables: Sequence[Table], scope: Scope) -> _FromR
     kept: set[int] = set()
     for table in tables:
         if table.query is not None:
-            inner = await select(table.query, scope)
+            inner = await execute_select(table.query, scope)
             found, more, keeps_names = inner.columns, inner.rows, True
         else:
             made = generate_system_table(
                 table.database, table.name, scope.session, scope.connections
             )
-            found, more, keeps_names = made.columns, made.rows, made.keeps_names
+            found, more, keeps_names = made.columns, made.rows, made.keeps_column_name_spelling
         await _charge_budget_and_yield(
             scope, _BUDGET_STEPS_PER_TABLE + len(more) + len(names) // 8, "tables"
         )
@@ -211,10 +221,18 @@ async def _evaluate_from_clause(tables: Sequence[Table], scope: Scope) -> _FromR
             kept |= {place} if keeps_names else set()
         columns += found
         aliases += [alias] * len(found)
-        joined = replace(scope, columns=columns, names=dict(names), clause="on clause")
+        joined = replace(
+            scope, columns=columns, column_indexes_by_name=dict(names), clause="on clause"
+        )
         rows = await _join_rows(table, rows, more, len(found), alias, joined, before)
-    return _FromRows(
-        replace(scope, columns=columns, names=names, kept=frozenset(kept), clause="field list"),
+    return _FromClauseResult(
+        replace(
+            scope,
+            columns=columns,
+            column_indexes_by_name=names,
+            table_spelling_columns=frozenset(kept),
+            clause="field list",
+        ),
         rows,
         tuple(aliases),
     )
@@ -226,17 +244,19 @@ async def _join_rows(
     right: Sequence[Row],
     width: int,
     alias: str,
-    scope: Scope,
+    scope: EvaluationScope,
     before: dict[str, int],
 ) -> Sequence[Row]:
     condition = table.on
     if table.using:
         pairs = [
-            Operation("=", (_resolve_using_column(before, name, scope), Word(name, alias)))
+            Operation(
+                "=", (_resolve_using_column(before, name, scope), BareIdentifier(name, alias))
+            )
             for name in table.using
         ]
         condition = Operation("and", tuple(pairs))
-    check(condition, scope)
+    check_columns_exist(condition, scope)
     rows: list[Row] = []
     for first in left:
         matched = False
@@ -253,22 +273,28 @@ async def _join_rows(
     return rows
 
 
-def _resolve_using_column(names: dict[str, int], name: str, scope: Scope) -> Expression:
+def _resolve_using_column(names: dict[str, int], name: str, scope: EvaluationScope) -> Expression:
     """Resolve a column name in USING to the column of a table on the left side of the join."""
     place = names.get(name.lower())
     full = [each for each, at in names.items() if at == place and "." in each]
-    return Word(name, full[0].rpartition(".")[0]) if full else Word(name, scope.clause)
+    return (
+        BareIdentifier(name, full[0].rpartition(".")[0])
+        if full
+        else BareIdentifier(name, scope.clause)
+    )
 
 
 # The code below evaluates a SELECT's WHERE, GROUP BY, HAVING, ORDER BY and LIMIT clauses.
 
 
-async def _run_query_block(query: Select, scope: Scope) -> tuple[Sequence[Column], Sequence[Row]]:
+async def _run_query_block(
+    query: Select, scope: EvaluationScope
+) -> tuple[Sequence[Column], Sequence[Row]]:
     _refuse_column_lookup(query)
     source = await _evaluate_from_clause(query.tables, scope)
     items = _expand_stars(query.items, source)
     where = replace(source.scope, clause="where clause")
-    check(query.where, where)
+    check_columns_exist(query.where, where)
     rows = source.rows
     if query.where is not None:
         rows = [
@@ -299,7 +325,7 @@ def _refuse_column_lookup(query: Select) -> None:
     """
     types = {"column_type", "data_type"}
     if not any(table.name.lower() == "columns" for table in query.tables) or not any(
-        isinstance(item, Star) or (isinstance(item, Word) and item.text.lower() in types)
+        isinstance(item, Star) or (isinstance(item, BareIdentifier) and item.text.lower() in types)
         for item, _ in query.items
     ):
         return
@@ -310,20 +336,24 @@ def _refuse_column_lookup(query: Select) -> None:
     asked: dict[str, str] = {}
     for part in parts:
         match part:
-            case Operation(operator="=", operands=(Word(text=name), Literal(value=str(value)))):
+            case Operation(
+                operator="=", operands=(BareIdentifier(text=name), Literal(value=str(value)))
+            ):
                 asked[name.lower()] = value
     schema, table = asked.get("table_schema", ""), asked.get("table_name", "")
     if schema and table and schema.lower() not in DATABASES:
         raise relay_has_no_tables_error(f"columns of {schema}.{table}")
 
 
-async def _evaluate_select_list(items: SelectListItems, scope: Scope) -> list[Value]:
+async def _evaluate_select_list(items: SelectListItems, scope: EvaluationScope) -> list[Value]:
     values = await evaluate_all([item for item, _ in items], scope, ROW_CHARS_MAX, of="select")
-    scope.budget.make(sum(len(each) for each in values if isinstance(each, str)), "select")
+    scope.budget.charge_generated_text(
+        sum(len(each) for each in values if isinstance(each, str)), "select"
+    )
     return values
 
 
-def _expand_stars(items: SelectListItems, source: _FromRows) -> SelectListItems:
+def _expand_stars(items: SelectListItems, source: _FromClauseResult) -> SelectListItems:
     """Expand each * in the select list into the columns that it stands for."""
     found: list[tuple[Expression, str]] = []
     for expression, label in items:
@@ -332,7 +362,7 @@ def _expand_stars(items: SelectListItems, source: _FromRows) -> SelectListItems:
             continue
         qualifier = expression.table.lower()
         some = [
-            (Word(column.name, alias), column.name)
+            (BareIdentifier(column.name, alias), column.name)
             for column, alias in zip(source.scope.columns, source.aliases, strict=True)
             if qualifier in {"", alias}
         ]
@@ -343,20 +373,20 @@ def _expand_stars(items: SelectListItems, source: _FromRows) -> SelectListItems:
 
 
 async def _build_result_row_scopes(
-    query: Select, items: SelectListItems, rows: Sequence[Row], scope: Scope
-) -> Iterable[Scope]:
+    query: Select, items: SelectListItems, rows: Sequence[Row], scope: EvaluationScope
+) -> Iterable[EvaluationScope]:
     """Return one evaluation scope for each result row: one per source row, or one per group if the
     query aggregates.
     """
-    expressions = [item for item, _ in items] + [each for each, _ in query.order]
-    if not query.group:
+    expressions = [item for item, _ in items] + [each for each, _ in query.order_by]
+    if not query.group_by:
         if not any(map(has_aggregate, [*expressions, query.having])):
             return (replace(scope, row=row) for row in rows)
         return [replace(scope, row=rows[0] if rows else None, rows=rows)]
     labels = {label.lower(): expression for expression, label in items}
-    keys = [_resolve_group_key(each, items, labels, scope) for each in query.group]
+    keys = [_resolve_group_key(each, items, labels, scope) for each in query.group_by]
     for key in keys:
-        check(key, replace(scope, clause="group statement"))
+        check_columns_exist(key, replace(scope, clause="group statement"))
     groups: dict[tuple[Value, ...], list[Row]] = {}
     for row in rows:
         at = replace(scope, row=row)
@@ -367,7 +397,10 @@ async def _build_result_row_scopes(
 
 
 def _resolve_group_key(
-    expression: Expression, items: SelectListItems, labels: dict[str, Expression], scope: Scope
+    expression: Expression,
+    items: SelectListItems,
+    labels: dict[str, Expression],
+    scope: EvaluationScope,
 ) -> Expression:
     """Resolve a GROUP BY expression. A number refers to an item of the select list; a name refers
     to a column, or else to an item's alias.
@@ -375,24 +408,32 @@ def _resolve_group_key(
     match expression:
         case Literal(value=int(number)) if 0 < number <= len(items):
             return items[number - 1][0]
-        case Word(text=text, table="") if scope.place(expression) is None:
+        case BareIdentifier(text=text, table="") if scope.find_column_index(expression) is None:
             return labels.get(text.lower(), expression)
     return expression
 
 
-def _add_select_aliases(columns: Sequence[Column], values: Sequence[Value], scope: Scope) -> Scope:
+def _add_select_aliases(
+    columns: Sequence[Column], values: Sequence[Value], scope: EvaluationScope
+) -> EvaluationScope:
     """Extend a scope with the items of the select list, so that HAVING and ORDER BY can refer to
     their aliases.
     """
     width = len(scope.columns)
-    scope.budget.charge_steps((len(scope.names) + len(scope.rows or ())) // 8, "columns")
-    names = dict(scope.names)
+    scope.budget.charge_steps(
+        (len(scope.column_indexes_by_name) + len(scope.rows or ())) // 8, "columns"
+    )
+    names = dict(scope.column_indexes_by_name)
     for place, column in enumerate(columns, width):
         names[column.name.lower()] = place
     row = scope.row if scope.row is not None else [None] * width
     rows = None if scope.rows is None else [(*each, *values) for each in scope.rows]
     return replace(
-        scope, columns=[*scope.columns, *columns], names=names, row=(*row, *values), rows=rows
+        scope,
+        columns=[*scope.columns, *columns],
+        column_indexes_by_name=names,
+        row=(*row, *values),
+        rows=rows,
     )
 
 
@@ -404,7 +445,7 @@ def _apply_limit(query: Select, made: _RowsWithScopes) -> Sequence[Row]:
 async def _apply_having(
     condition: Expression | None,
     columns: Sequence[Column],
-    made: Iterable[tuple[list[Value], Scope]],
+    made: Iterable[tuple[list[Value], EvaluationScope]],
 ) -> _RowsWithScopes:
     if condition is None:
         return list(made)
@@ -419,7 +460,7 @@ async def _apply_having(
 async def _apply_order_by(
     query: Select, columns: Sequence[Column], made: _RowsWithScopes
 ) -> _RowsWithScopes:
-    for expression, descending in reversed(query.order):
+    for expression, descending in reversed(query.order_by):
         keys: list[tuple[int, int | Decimal, str]] = []
         for values, scope in made:
             if isinstance(expression, Literal) and isinstance(expression.value, int):

@@ -9,8 +9,8 @@ from typing import Final
 
 from kingbus.mysql.errors import not_supported_error
 from kingbus.sql.expressions import CLAUSE_KEYWORDS, ExpressionReader
-from kingbus.sql.syntax_tree import Expression, Literal, Select, Star, Table, Word
-from kingbus.sql.tokens import Kind
+from kingbus.sql.syntax_tree import BareIdentifier, Expression, Literal, Select, Star, Table
+from kingbus.sql.tokens import TokenKind
 
 _SELECT_MODIFIER_KEYWORDS: Final = (
     "ALL",
@@ -29,111 +29,111 @@ _SELECT_MODIFIER_KEYWORDS: Final = (
 class SelectReader(ExpressionReader):
     """The parser for SELECT statements and subqueries."""
 
-    def query(self) -> Select:
+    def parse_subquery(self) -> Select:
         """Parse a subquery. The next token must be SELECT."""
         self.expect_word("SELECT")
         self.enter_nesting_level()
-        found = self.select()
+        found = self.parse_select()
         self.depth -= 1
         return found
 
-    def select(self) -> Select:
+    def parse_select(self) -> Select:
         """Parse the rest of a query after the keyword SELECT, including any UNION, ORDER BY and
         LIMIT.
         """
-        found = self._core()
+        found = self._parse_query_block()
         union: list[tuple[Select, bool]] = []
-        while self.word("UNION"):
-            keeps_equal = self.word("ALL", "DISTINCT") == "ALL"
-            closing = bool(self.operator("("))
+        while self.accept_word("UNION"):
+            keeps_equal = self.accept_word("ALL", "DISTINCT") == "ALL"
+            closing = bool(self.accept_operator("("))
             self.expect_word("SELECT")
-            union.append((self._core(), keeps_equal))
+            union.append((self._parse_query_block(), keeps_equal))
             if closing:
                 self.expect_operator(")")
-        if self.next.is_word("EXCEPT", "INTERSECT", "INTO", "WINDOW", "PROCEDURE"):
-            raise not_supported_error(f"SELECT ... {self.next.text.upper()}")
+        if self.next_token.is_word("EXCEPT", "INTERSECT", "INTO", "WINDOW", "PROCEDURE"):
+            raise not_supported_error(f"SELECT ... {self.next_token.text.upper()}")
         order = self._parse_order_by()
-        offset, limit = self.limit()
-        if self.word("FOR"):
+        offset, limit = self.parse_limit_clause()
+        if self.accept_word("FOR"):
             self.expect_word("UPDATE", "SHARE")
-            self.word("NOWAIT")
-        elif self.word("LOCK"):
+            self.accept_word("NOWAIT")
+        elif self.accept_word("LOCK"):
             for word in ("IN", "SHARE", "MODE"):
                 self.expect_word(word)
-        if self.next.is_word("INTO"):
+        if self.next_token.is_word("INTO"):
             raise not_supported_error("SELECT ... INTO")
-        return replace(found, order=order, offset=offset, limit=limit, union=tuple(union))
+        return replace(found, order_by=order, offset=offset, limit=limit, union=tuple(union))
 
-    def _core(self) -> Select:
+    def _parse_query_block(self) -> Select:
         """Parse one query block, from the select list up to and including HAVING."""
         distinct = False
-        while self.next.is_word("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
-            distinct = self.take().text.upper().startswith("DISTINCT") or distinct
-        items = [self.item()]
-        while self.operator(","):
-            items.append(self.item())
-        if self.next.is_word("INTO"):
+        while self.next_token.is_word("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
+            distinct = self.consume_token().text.upper().startswith("DISTINCT") or distinct
+        items = [self.parse_select_item()]
+        while self.accept_operator(","):
+            items.append(self.parse_select_item())
+        if self.next_token.is_word("INTO"):
             raise not_supported_error("SELECT ... INTO")
         tables: tuple[Table, ...] = ()
-        if self.word("FROM") and not self.word("DUAL"):
-            tables = self._tables()
-        where = self.expression() if self.word("WHERE") else None
+        if self.accept_word("FROM") and not self.accept_word("DUAL"):
+            tables = self._parse_from_clause()
+        where = self.parse_expression() if self.accept_word("WHERE") else None
         group: tuple[Expression, ...] = ()
-        if self.word("GROUP"):
+        if self.accept_word("GROUP"):
             self.expect_word("BY")
             group = tuple(expression for expression, _ in self._parse_sort_list())
-            if self.next.is_word("WITH"):
+            if self.next_token.is_word("WITH"):
                 raise not_supported_error("GROUP BY ... WITH ROLLUP")
         return Select(
             items=tuple(items),
             distinct=distinct,
             tables=tables,
             where=where,
-            group=group,
-            having=self.expression() if self.word("HAVING") else None,
+            group_by=group,
+            having=self.parse_expression() if self.accept_word("HAVING") else None,
         )
 
-    def item(self) -> tuple[Expression, str]:
+    def parse_select_item(self) -> tuple[Expression, str]:
         """Parse one item of the select list, and return the expression and the name of its result
         column.
         """
-        if self.operator("*"):
+        if self.accept_operator("*"):
             return Star(), ""
-        start = self.next.start
-        expression = self.expression()
+        start = self.next_token.start
+        expression = self.parse_expression()
         label = self.sql[start : self.tokens[self.index - 1].end]
         match expression:
             case Literal(value=str(value)) if label[0] in "'\"":
                 label = value
-            case Word():
+            case BareIdentifier():
                 # Leave the label empty, so that the result uses the column's own name, whose
                 # spelling may differ from the query's.
                 label = ""
-        ahead = self.next
-        named = self.word("AS")
+        ahead = self.next_token
+        named = self.accept_word("AS")
         if (
             named
-            or ahead.kind in {Kind.STRING, Kind.QUOTED}
-            or (ahead.kind is Kind.WORD and ahead.text.upper() not in CLAUSE_KEYWORDS)
+            or ahead.kind in {TokenKind.STRING, TokenKind.QUOTED}
+            or (ahead.kind is TokenKind.WORD and ahead.text.upper() not in CLAUSE_KEYWORDS)
         ):
-            label = self.text()
+            label = self.expect_identifier_or_string()
         return expression, label
 
-    def limit(self) -> tuple[int, int | None]:
+    def parse_limit_clause(self) -> tuple[int, int | None]:
         """Parse an optional LIMIT clause, and return the offset and the row count (None without a
         limit).
         """
-        if not self.word("LIMIT"):
+        if not self.accept_word("LIMIT"):
             return 0, None
-        first = self.integer()
-        if self.operator(","):
-            return first, self.integer()
-        if self.word("OFFSET"):
-            return self.integer(), first
+        first = self.expect_integer()
+        if self.accept_operator(","):
+            return first, self.expect_integer()
+        if self.accept_word("OFFSET"):
+            return self.expect_integer(), first
         return 0, first
 
     def _parse_order_by(self) -> tuple[tuple[Expression, bool], ...]:
-        if not self.word("ORDER"):
+        if not self.accept_word("ORDER"):
             return ()
         self.expect_word("BY")
         return self._parse_sort_list()
@@ -141,66 +141,69 @@ class SelectReader(ExpressionReader):
     def _parse_sort_list(self) -> tuple[tuple[Expression, bool], ...]:
         found = []
         while True:
-            expression = self.expression()
-            found.append((expression, self.word("ASC", "DESC") == "DESC"))
-            if not self.operator(","):
+            expression = self.parse_expression()
+            found.append((expression, self.accept_word("ASC", "DESC") == "DESC"))
+            if not self.accept_operator(","):
                 return tuple(found)
 
-    def _tables(self) -> tuple[Table, ...]:
-        found = [self._table()]
+    def _parse_from_clause(self) -> tuple[Table, ...]:
+        found = [self._parse_table_reference()]
         while True:
-            if self.operator(","):
-                found.append(self._table())
+            if self.accept_operator(","):
+                found.append(self._parse_table_reference())
                 continue
-            left = self.word("LEFT")
+            left = self.accept_word("LEFT")
             if left:
-                self.word("OUTER")
-            elif self.next.is_word("RIGHT", "NATURAL"):
-                raise not_supported_error(f"{self.next.text.upper()} JOIN")
+                self.accept_word("OUTER")
+            elif self.next_token.is_word("RIGHT", "NATURAL"):
+                raise not_supported_error(f"{self.next_token.text.upper()} JOIN")
             else:
-                self.word("INNER", "CROSS")
-            if not self.word("JOIN", "STRAIGHT_JOIN"):
+                self.accept_word("INNER", "CROSS")
+            if not self.accept_word("JOIN", "STRAIGHT_JOIN"):
                 if left:
-                    raise self.error()
+                    raise self.syntax_error_at_next_token()
                 return tuple(found)
-            table = replace(self._table(), join="left" if left else "inner")
-            if self.word("ON"):
-                table = replace(table, on=self.expression())
-            elif self.word("USING"):
-                table = replace(table, using=self._names())
+            table = replace(self._parse_table_reference(), join="left" if left else "inner")
+            if self.accept_word("ON"):
+                table = replace(table, on=self.parse_expression())
+            elif self.accept_word("USING"):
+                table = replace(table, using=self._parse_using_columns())
             found.append(table)
 
-    def _names(self) -> tuple[str, ...]:
+    def _parse_using_columns(self) -> tuple[str, ...]:
         self.expect_operator("(")
-        names = [self.text()]
-        while self.operator(","):
-            names.append(self.text())
+        names = [self.expect_identifier_or_string()]
+        while self.accept_operator(","):
+            names.append(self.expect_identifier_or_string())
         self.expect_operator(")")
         return tuple(names)
 
-    def _table(self) -> Table:
-        if self.operator("("):
-            if not self.next.is_word("SELECT"):
+    def _parse_table_reference(self) -> Table:
+        if self.accept_operator("("):
+            if not self.next_token.is_word("SELECT"):
                 raise not_supported_error("tables in parentheses")
-            found = Table(query=self.query())
+            found = Table(query=self.parse_subquery())
             self.expect_operator(")")
         else:
             name, database = self._parse_table_name(), ""
-            if self.operator("."):
+            if self.accept_operator("."):
                 name, database = self._parse_table_name(), name
             found = Table(name=name, database=database)
-        if self.next.is_word("USE", "IGNORE", "FORCE", "PARTITION"):
-            raise not_supported_error(f"{self.next.text.upper()} of a table")
-        if self.word("AS") or (
-            self.next.kind in {Kind.WORD, Kind.QUOTED}
-            and self.next.text.upper() not in CLAUSE_KEYWORDS
+        if self.next_token.is_word("USE", "IGNORE", "FORCE", "PARTITION"):
+            raise not_supported_error(f"{self.next_token.text.upper()} of a table")
+        if self.accept_word("AS") or (
+            self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED}
+            and self.next_token.text.upper() not in CLAUSE_KEYWORDS
         ):
-            return replace(found, alias=self.text())
+            return replace(found, alias=self.expect_identifier_or_string())
         return found
 
     def _parse_table_name(self) -> str:
-        if self.next.kind is Kind.QUOTED:
-            return self.take().text
-        if self.next.kind is not Kind.WORD or self.next.text.upper() in CLAUSE_KEYWORDS:
-            raise self.error()
-        return self.take().text
+        if self.next_token.kind is TokenKind.QUOTED:
+            return self.consume_token().text
+        if (
+            self.next_token.kind is not TokenKind.WORD
+            or self.next_token.text.upper() in CLAUSE_KEYWORDS
+        ):
+            raise self.syntax_error_at_next_token()
+        return self.consume_token().text

@@ -70,7 +70,7 @@ def _make_number_column(
     return Column(name=name, type=kind, flags=flags)
 
 
-def collations() -> ResultSet:
+def show_collation_result() -> ResultSet:
     """Return the unfiltered result of SHOW COLLATION."""
     columns = [
         _make_text_column("Collation"),
@@ -95,7 +95,7 @@ def character_sets() -> ResultSet:
     return ResultSet(columns=columns, rows=_CHARACTER_SETS)
 
 
-def engines() -> ResultSet:
+def show_engines_result() -> ResultSet:
     """Return the result of SHOW ENGINES, which has no rows."""
     columns = [
         _make_text_column("Engine"),
@@ -110,7 +110,7 @@ def engines() -> ResultSet:
     return ResultSet(columns=columns)
 
 
-def plugins(*, semi_sync: bool, license_name: str) -> ResultSet:
+def show_plugins_result(*, semi_sync: bool, license_name: str) -> ResultSet:
     """Return the result of SHOW PLUGINS: the authentication plugins, and the semi-sync plugin if it
     is offered.
     """
@@ -129,7 +129,7 @@ def plugins(*, semi_sync: bool, license_name: str) -> ResultSet:
     return ResultSet(columns=columns, rows=rows)
 
 
-def tables(database: str, *, pattern: str | None, full: bool) -> ResultSet:
+def show_tables_result(database: str, *, pattern: str | None, full: bool) -> ResultSet:
     """Return the result of SHOW [FULL] TABLES, which has no rows. As in MySQL, the first column's
     name contains the database and the pattern.
     """

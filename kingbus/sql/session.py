@@ -18,10 +18,10 @@ from kingbus.mysql.errors import (
     relay_has_no_tables_error,
 )
 from kingbus.relay.log_end import LogEnd
-from kingbus.security.requirement import NONE, Requirement
-from kingbus.sql.administration import Administration, Note
-from kingbus.sql.replica_status import ReceiverRow
-from kingbus.sql.source_list import SourceNode
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
+from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
+from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.sql.system_variables import SystemVariables, VariableProperties
 from kingbus.sql.user_variables import UserVariables
 from kingbus.state.accounts import ANY_HOST
@@ -87,7 +87,7 @@ class ServerProperties(VariableProperties, Protocol):
         """The name of this server's channel; empty for the default channel."""
         ...
 
-    def source_nodes(self) -> Sequence[SourceNode]:
+    def source_nodes(self) -> Sequence[ReplicaFailoverNode]:
         """Return the cluster nodes among which a replica with SOURCE_CONNECTION_AUTO_FAILOVER may
         switch. The list is empty if replicas of this channel should not move between nodes.
         """
@@ -121,7 +121,7 @@ class ServerProperties(VariableProperties, Protocol):
         """
         ...
 
-    async def receiver(self) -> ReceiverRow | None:
+    async def receiver(self) -> ReplicaStatusValues | None:
         """Return the state of the cluster leader's replication from the source; None if no source
         is configured.
 
@@ -138,21 +138,23 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     @property
-    def administration(self) -> Administration:
+    def administration(self) -> ClusterAdministration:
         """The object that executes administrative statements for this channel."""
         ...
 
-    def as_of(self, end: LogEnd) -> "ServerProperties":
+    def as_of_recovery_end(self, end: LogEnd) -> "ServerProperties":
         """Return this server's properties as if its log ended with the transaction at `end`."""
         ...
 
-    def with_rising_names(self) -> "ServerProperties":
+    def with_renumbered_file_names(self) -> "ServerProperties":
         """Return a view of this server whose binlog file names always increase, even after a change
         of source. CDC connectors are shown these names.
         """
         ...
 
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
+    async def purge_binlogs(
+        self, *, to: str = "", before: float | None = None
+    ) -> Sequence[SqlWarningNote]:
         """Execute PURGE BINARY LOGS on all nodes: remove the binlog files before the file `to`, or
         those last written before the Unix time `before`.
 
@@ -217,12 +219,12 @@ class Session:
     rights: frozenset[str]
     properties: ServerProperties
     account_host: str = ANY_HOST
-    requirement: Requirement = NONE
-    bound_to: int = 0
+    tls_requirement: AccountTlsRequirement = REQUIRE_NONE
+    restricted_to_channel_id: int = 0
     """The id of the only channel that the user may access and change; 0 if the user is not limited
     to one channel.
     """
-    is_filtered: bool = False
+    has_table_filter: bool = False
     """Whether the user may see only some tables."""
     database: str = ""
     in_transaction: bool = False
@@ -241,9 +243,9 @@ class Session:
     """
     replica: str = ""
     """An identifier shared by all connections of one replica's channel; see
-    `programs.replica_of`.
+    `programs.replica_identifier`.
     """
-    keeps_list: bool = False
+    has_queried_node_list: bool = False
     """Whether the client has queried the list of cluster nodes, as a replica with
     SOURCE_CONNECTION_AUTO_FAILOVER does.
     """
@@ -252,13 +254,13 @@ class Session:
     """The time at which the current statement began. As in MySQL, NOW() has this value throughout
     the statement.
     """
-    check_login: Callable[[], None] = lambda: None
+    revalidate_login: Callable[[], None] = lambda: None
     """A callback that reloads the logged-in user's privileges. It raises MySQL error 1045 if the
     login is no longer valid, for example because the account was dropped.
     """
     user_variables: UserVariables = field(default_factory=UserVariables)
-    notes: Sequence[Note] = ()
-    error: Note | None = None
+    warning_notes: Sequence[SqlWarningNote] = ()
+    error: SqlWarningNote | None = None
     changed_password: bool = False
     """Whether the user has just changed their own password, so that this login counts as made with
     the new password.
@@ -280,7 +282,7 @@ class Session:
         status = ServerStatus.AUTOCOMMIT if on else ServerStatus(0)
         return status | ServerStatus.IN_TRANS if self.in_transaction else status
 
-    def source_nodes(self) -> Sequence[SourceNode]:
+    def source_nodes(self) -> Sequence[ReplicaFailoverNode]:
         """Return the cluster nodes to which a replica with SOURCE_CONNECTION_AUTO_FAILOVER may
         switch; an empty list if the client is not a database server.
         """
@@ -292,7 +294,7 @@ class Session:
         self.user_variables.clear()
         self.system_variables.clear()
 
-    def use(self, database: str) -> None:
+    def use_database(self, database: str) -> None:
         """Select a database. An unknown database raises error 1044, as if access to it were
         denied.
         """
@@ -309,13 +311,13 @@ class Session:
         if self.may_be_connector and REPLICATION in self.rights:
             raise relay_has_no_tables_error(what)
 
-    def is_own(self, user: str | None, host: str) -> bool:
+    def is_own_account(self, user: str | None, host: str) -> bool:
         """Return whether `user`@`host` is the account with which this session is logged in. A
         `user` of None stands for CURRENT_USER.
         """
         return user is None or (user, host) == (self.user, self.account_host)
 
-    def require(self, *rights: str, privilege: str) -> None:
+    def require_any_right(self, *rights: str, privilege: str) -> None:
         """Raise error 1227, which names MySQL's `privilege`, unless the user has one of these
         rights.
         """

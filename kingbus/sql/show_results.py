@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from kingbus.accounts.users import MONITOR, OPERATE, REPLICATION
+from kingbus.accounts.users import OPERATE, REPLICATION, RIGHT_MONITOR
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
     no_database_selected,
@@ -16,13 +16,13 @@ from kingbus.mysql.errors import (
 from kingbus.mysql.resultset import Column, ResultSet, Value
 from kingbus.sql import server_lists
 from kingbus.sql.conditions import is_sql_true
-from kingbus.sql.evaluation import Scope, check, evaluate, like
-from kingbus.sql.replica_status import replica_status
+from kingbus.sql.evaluation import EvaluationScope, check_columns_exist, evaluate, evaluate_like
+from kingbus.sql.replica_status import show_replica_status_result
 from kingbus.sql.session import DATABASES, Connections, ServerProperties, Session
-from kingbus.sql.statements import Show
+from kingbus.sql.statements import ShowStatement
 from kingbus.sql.table_columns import EMPTY_SHOW_COLUMNS, parse_column_specs
 from kingbus.sql.tables import process_rows, status_rows, variable_rows
-from kingbus.sql.user_table import grants, show_create_user_result
+from kingbus.sql.user_table import show_create_user_result, show_grants_result
 
 BINLOG_EVENTS_MAX: Final = 10_000
 """The maximum number of rows in one SHOW BINLOG EVENTS, which is about a megabyte. Clients get
@@ -32,10 +32,10 @@ further rows with LIMIT.
 _UNSIGNED_NOT_NULL_FLAGS: Final = ColumnFlag.NOT_NULL | ColumnFlag.UNSIGNED
 
 
-async def show(show: Show, scope: Scope) -> ResultSet:
+async def show(show: ShowStatement, scope: EvaluationScope) -> ResultSet:
     """Execute a SHOW statement and return its result set. Raises MySQLError."""
     session, connections = scope.session, scope.connections
-    match show.what:
+    match show.show_kind:
         case "variables":
             rows = variable_rows(session, show.scope)
             return await _apply_like_or_where(
@@ -64,27 +64,29 @@ async def show(show: Show, scope: Scope) -> ResultSet:
                 show, parse_column_specs(EMPTY_SHOW_COLUMNS[what]), [], scope
             )
         case "grants":
-            return grants(session, show.user, show.host)
+            return show_grants_result(session, show.user, show.host)
         case "create user":
             return show_create_user_result(session, show.user, show.host)
         case "processlist" | "full processlist":
-            return _show_processlist(session, connections, full=show.what.startswith("full"))
+            return _show_processlist(session, connections, full=show.show_kind.startswith("full"))
         case "binlog events":
             # SHOW BINLOG EVENTS reveals the text of statements, so REPLICATION CLIENT is not
             # enough, as it is for the other replication SHOW statements.
-            session.require(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
-            if session.is_filtered:
+            session.require_any_right(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
+            if session.has_table_filter:
                 raise table_filter_denied_error("SHOW BINLOG EVENTS")
             return await _show_binlog_events(show, session.properties)
         case _:
-            session.require(REPLICATION, MONITOR, privilege="SUPER, REPLICATION CLIENT")
+            session.require_any_right(
+                REPLICATION, RIGHT_MONITOR, privilege="SUPER, REPLICATION CLIENT"
+            )
             return await _show_replication(show, session.properties, connections)
 
 
 _SHOWS_NEEDING_NO_DATABASE: Final = frozenset({"function status", "procedure status", "privileges"})
 
 
-def _resolve_show_database(show: Show, session: Session) -> str:
+def _resolve_show_database(show: ShowStatement, session: Session) -> str:
     """Return the database whose tables are to be shown. Raises error 1046 if none is selected, and
     1049 if it is unknown.
     """
@@ -98,9 +100,9 @@ def _resolve_show_database(show: Show, session: Session) -> str:
 
 
 async def _show_replication(
-    show: Show, properties: ServerProperties, connections: Connections
+    show: ShowStatement, properties: ServerProperties, connections: Connections
 ) -> ResultSet:
-    match show.what:
+    match show.show_kind:
         case "binary log status":
             return _show_binary_log_status(properties)
         case "binary logs":
@@ -115,29 +117,29 @@ async def _show_replication(
                     raise no_such_channel(show.channel)
                 channels = {show.channel: meant}
             receivers = [await each.receiver() for each in channels.values()]
-            return replica_status(receivers, old_words=show.old_words)
+            return show_replica_status_result(receivers, old_words=show.uses_master_slave_terms)
         case what:
             raise AssertionError(what)
 
 
-def _show_server_list(show: Show, session: Session) -> ResultSet:
-    match show.what:
+def _show_server_list(show: ShowStatement, session: Session) -> ResultSet:
+    match show.show_kind:
         case "collation":
-            return server_lists.collations()
+            return server_lists.show_collation_result()
         case "character set":
             return server_lists.character_sets()
         case "engines":
-            return server_lists.engines()
+            return server_lists.show_engines_result()
         case "plugins":
             license_name = str(session.system_variables.get("license"))
-            return server_lists.plugins(
+            return server_lists.show_plugins_result(
                 semi_sync=session.offers_semi_sync, license_name=license_name
             )
         case _:
-            return server_lists.tables(
+            return server_lists.show_tables_result(
                 _resolve_show_database(show, session),
                 pattern=show.pattern,
-                full=show.what.startswith("full"),
+                full=show.show_kind.startswith("full"),
             )
 
 
@@ -146,7 +148,7 @@ def _make_text_columns(*names: str) -> list[Column]:
 
 
 def _make_verbatim_columns(*names: str) -> list[Column]:
-    return [Column(name=name, is_verbatim=True) for name in names]
+    return [Column(name=name, skips_charset_conversion=True) for name in names]
 
 
 def _make_bigint_column(name: str) -> Column:
@@ -158,21 +160,24 @@ def _make_int_column(name: str) -> Column:
 
 
 async def _apply_like_or_where(
-    show: Show, columns: Sequence[Column], rows: Sequence[Sequence[Value]], scope: Scope
+    show: ShowStatement,
+    columns: Sequence[Column],
+    rows: Sequence[Sequence[Value]],
+    scope: EvaluationScope,
 ) -> ResultSet:
     if show.pattern is not None:
-        rows = [row for row in rows if await like(str(row[0]), show.pattern, scope)]
+        rows = [row for row in rows if await evaluate_like(str(row[0]), show.pattern, scope)]
     elif show.where is not None:
         names = {column.name.lower(): place for place, column in enumerate(columns)}
-        scope = replace(scope, clause="where clause", columns=columns, names=names)
-        check(show.where, scope)
+        scope = replace(scope, clause="where clause", columns=columns, column_indexes_by_name=names)
+        check_columns_exist(show.where, scope)
         rows = [
             row for row in rows if is_sql_true(await evaluate(show.where, replace(scope, row=row)))
         ]
     return ResultSet(columns=columns, rows=rows)
 
 
-def warnings(show: Show, session: Session) -> ResultSet:
+def show_warnings_result(show: ShowStatement, session: Session) -> ResultSet:
     """Answer SHOW WARNINGS or SHOW ERRORS with the notes and the error of the preceding
     statement.
     """
@@ -183,8 +188,8 @@ def warnings(show: Show, session: Session) -> ResultSet:
     ]
     last = None if show.limit is None else show.offset + show.limit
     rows: list[list[Value]] = []
-    if show.what == "warnings":
-        rows = [["Note", code, text] for code, text in session.notes]
+    if show.show_kind == "warnings":
+        rows = [["Note", code, text] for code, text in session.warning_notes]
     if session.error is not None:
         rows.append(["Error", *session.error])
     return ResultSet(columns=columns, rows=rows[show.offset : last])
@@ -226,7 +231,7 @@ def _show_binary_logs(properties: ServerProperties) -> ResultSet:
     )
 
 
-async def _show_binlog_events(show: Show, properties: ServerProperties) -> ResultSet:
+async def _show_binlog_events(show: ShowStatement, properties: ServerProperties) -> ResultSet:
     limit = BINLOG_EVENTS_MAX if show.limit is None else min(show.limit, BINLOG_EVENTS_MAX)
     events = await properties.binlog_events(show.file, show.position, show.offset, limit)
     if events is None:
@@ -246,12 +251,16 @@ async def _show_binlog_events(show: Show, properties: ServerProperties) -> Resul
     return ResultSet(columns=columns, rows=rows)
 
 
-def _show_replicas(show: Show, properties: ServerProperties, connections: Connections) -> ResultSet:
+def _show_replicas(
+    show: ShowStatement, properties: ServerProperties, connections: Connections
+) -> ResultSet:
     source, replica = (
-        ("Master_id", "Slave_UUID") if show.old_words else ("Source_Id", "Replica_UUID")
+        ("Master_id", "Slave_UUID")
+        if show.uses_master_slave_terms
+        else ("Source_Id", "Replica_UUID")
     )
     columns = [
-        _make_int_column("Server_id" if show.old_words else "Server_Id"),
+        _make_int_column("Server_id" if show.uses_master_slave_terms else "Server_Id"),
         *_make_text_columns("Host"),
         _make_int_column("Port"),
         _make_int_column(source),

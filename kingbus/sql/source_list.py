@@ -29,11 +29,11 @@ from typing import Final
 from kingbus.mysql.resultset import Value
 
 GROUP_REPLICATION_CHANNEL: Final = "group_replication_applier"
-PLUGIN: Final = "group_replication"
+GROUP_REPLICATION_PLUGIN_NAME: Final = "group_replication"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceNode:
+class ReplicaFailoverNode:
     """A node that accepts replicas, as seen by the node that answers the replica's query."""
 
     name: str
@@ -65,7 +65,7 @@ class SourceNode:
 
 
 def build_group_member_rows(
-    nodes: Sequence[SourceNode], server_uuid: str, version: str, *, chosen: str = ""
+    nodes: Sequence[ReplicaFailoverNode], server_uuid: str, version: str, *, chosen: str = ""
 ) -> list[list[Value]]:
     """Build the rows of performance_schema.replication_group_members from the cluster's nodes.
 
@@ -77,14 +77,14 @@ def build_group_member_rows(
     lost = sum(not node.is_up for node in nodes)
     unreached = "UNREACHABLE" if 2 * lost < len(nodes) else "RECOVERING"
 
-    def state(node: SourceNode) -> str:
+    def state(node: ReplicaFailoverNode) -> str:
         if node.accepts_new_replicas:
             return "ONLINE"
         if node.is_up:
             return "RECOVERING"
         return "UNREACHABLE" if node.is_asked else unreached
 
-    def is_secondary(node: SourceNode) -> bool:
+    def is_secondary(node: ReplicaFailoverNode) -> bool:
         return node.name == chosen if chosen else node.accepts_new_replicas and not node.leads
 
     return [

@@ -21,7 +21,7 @@ from kingbus.sql.admin_statements import AdminStatement, UserStatement
 from kingbus.sql.expressions import SUM_OPERAND_PRECEDENCE
 from kingbus.sql.selects import SelectReader
 from kingbus.sql.syntax_tree import Expression, Literal, Select
-from kingbus.sql.tokens import Kind, syntax_error_near
+from kingbus.sql.tokens import TokenKind, syntax_error_near
 from kingbus.state.accounts import ANY_HOST
 
 
@@ -35,22 +35,22 @@ class Assignment:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Set:
+class SetStatement:
     """A parsed SET statement, with its assignments in order."""
 
     assignments: tuple[Assignment, ...]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Show:
-    """A parsed SHOW statement. `what` names its kind (see `_SHOW_KINDS_BY_KEYWORDS`), and `pattern`
-    or `where` filters its rows.
+class ShowStatement:
+    """A parsed SHOW statement. `show_kind` names its kind (see `_SHOW_KINDS_BY_KEYWORDS`), and
+    `pattern` or `where` filters its rows.
 
     `user` and `host` are for SHOW GRANTS, where a `user` of None means the current user. `database`
     is for SHOW TABLES, where None means the current database.
     """
 
-    what: str
+    show_kind: str
     scope: str = ""
     pattern: str | None = None
     where: Expression | None = None
@@ -58,7 +58,7 @@ class Show:
     position: int = 4
     offset: int = 0
     limit: int | None = None
-    old_words: bool = False
+    uses_master_slave_terms: bool = False
     channel: str = ""
     user: str | None = None
     host: str = ANY_HOST
@@ -66,7 +66,7 @@ class Show:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Do:
+class DoStatement:
     """A parsed DO statement, whose expressions are evaluated without returning a result set."""
 
     expressions: tuple[Expression, ...]
@@ -88,12 +88,12 @@ class Use:
 
 
 @dataclass(frozen=True, slots=True)
-class Nothing:
+class NoOpStatement:
     """A statement that is accepted but has no effect, such as UNLOCK TABLES or SAVEPOINT."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Transaction:
+class TransactionControlStatement:
     """A parsed BEGIN, COMMIT or ROLLBACK. Its only effect is the status flag that tells the client
     whether a transaction `is_open`.
     """
@@ -104,12 +104,12 @@ class Transaction:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PurgeLogs:
     """A parsed PURGE BINARY LOGS, with either the file `to` or a time. The time is the value of
-    `before` minus `seconds`.
+    `before_time` minus `interval_seconds`.
     """
 
     to: str = ""
-    before: Expression | None = None
-    seconds: int = 0
+    before_time: Expression | None = None
+    interval_seconds: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -124,13 +124,13 @@ class UnsupportedAdminStatement:
 
 Statement = (
     Select
-    | Set
-    | Show
-    | Do
+    | SetStatement
+    | ShowStatement
+    | DoStatement
     | Kill
     | Use
-    | Nothing
-    | Transaction
+    | NoOpStatement
+    | TransactionControlStatement
     | PurgeLogs
     | UnsupportedAdminStatement
     | AdminStatement
@@ -188,36 +188,40 @@ instead of 1064.
 class _Parser(SelectReader):
     # Each method below parses one kind of SQL statement or clause from the token stream.
 
-    def statement(self) -> Statement:
-        if self.next.kind is Kind.END or self.operator(";"):
+    def parse_statement(self) -> Statement:
+        if self.next_token.kind is TokenKind.END or self.accept_operator(";"):
             raise MySQLError(1065, "42000", "Query was empty")
         parsed = self._parse_statement_body()
         self.end()
         return parsed
 
     def _parse_statement_body(self) -> Statement:
-        token = self.take()
-        first = token.text.upper() if token.kind is Kind.WORD else ""
-        if token.kind is Kind.OPERATOR and token.text == "(" and self.next.is_word("SELECT"):
+        token = self.consume_token()
+        first = token.text.upper() if token.kind is TokenKind.WORD else ""
+        if (
+            token.kind is TokenKind.OPERATOR
+            and token.text == "("
+            and self.next_token.is_word("SELECT")
+        ):
             raise not_supported_error("a query in parentheses")
         match first:
             case "SELECT":
-                return self.select()
-            case "SET" if self.word("STATEMENT"):
+                return self.parse_select()
+            case "SET" if self.accept_word("STATEMENT"):
                 return self._parse_set_statement_for()
             case "SET":
-                return self._set()
+                return self._parse_set()
             case "SHOW":
-                return self._show()
+                return self._parse_show()
             case "DO":
                 return self._parse_do_statement()
             case "KILL":
                 return self._parse_kill()
             case "USE":
-                return self._use()
+                return self._parse_use()
             case "BEGIN" | "COMMIT" | "ROLLBACK" | "SAVEPOINT" | "RELEASE":
                 return self._parse_transaction_control(first)
-            case "START" if self.next.is_word("TRANSACTION"):
+            case "START" if self.next_token.is_word("TRANSACTION"):
                 return self._parse_transaction_control(first)
             case "LOCK" | "BACKUP" | "CLONE" | "TABLE" | "HANDLER" | "DESC" | "DESCRIBE":
                 raise relay_has_no_tables_error(first)
@@ -227,7 +231,7 @@ class _Parser(SelectReader):
                 return self._parse_purge_logs()
             case "START" | "STOP" | "RESET" | "CHANGE" | "FLUSH":
                 return self._parse_control_statement(first)
-            case "CREATE" | "ALTER" | "DROP" if self.word("USER"):
+            case "CREATE" | "ALTER" | "DROP" if self.accept_word("USER"):
                 return self._parse_user_statement(first)
             case "GRANT":
                 return admin_statements.parse_grant(self)
@@ -244,13 +248,13 @@ class _Parser(SelectReader):
                 return admin_statements.parse_change_source(self)
             case "FLUSH":
                 return admin_statements.parse_flush(self)
-            case _ if self.next.is_word("GROUP_REPLICATION"):
+            case _ if self.next_token.is_word("GROUP_REPLICATION"):
                 return self._skip_unsupported_statement(first, "GROUP_REPLICATION_ADMIN")
             case "START" | "STOP":
                 return admin_statements.parse_start_stop(
                     self, "START" if first == "START" else "STOP"
                 )
-            case _ if self.next.is_word("MASTER", "BINARY", "QUERY", "PERSIST"):
+            case _ if self.next_token.is_word("MASTER", "BINARY", "QUERY", "PERSIST"):
                 return self._skip_unsupported_statement(first, "RELOAD")
             case _:
                 return admin_statements.parse_reset(self)
@@ -272,172 +276,189 @@ class _Parser(SelectReader):
         applies its own limits to every query.
         """
         self._parse_assignment()
-        while self.operator(","):
+        while self.accept_operator(","):
             self._parse_assignment()
-        if not self.word("FOR"):
-            raise self.error()
-        if self.next.is_word("SET"):
+        if not self.accept_word("FOR"):
+            raise self.syntax_error_at_next_token()
+        if self.next_token.is_word("SET"):
             raise not_supported_error("SET in SET STATEMENT")
         return self._parse_statement_body()
 
-    def _set(self) -> Set | UserStatement:
-        if self.word("PASSWORD"):
+    def _parse_set(self) -> SetStatement | UserStatement:
+        if self.accept_word("PASSWORD"):
             return admin_statements.parse_set_password(self)
         assignments = self._parse_assignment()
-        while self.operator(","):
+        while self.accept_operator(","):
             assignments += self._parse_assignment()
-        return Set(assignments=tuple(assignments))
+        return SetStatement(assignments=tuple(assignments))
 
     def _parse_assignment(self) -> list[Assignment]:
-        if self.word("NAMES") or self.words("CHARACTER", "SET") or self.word("CHARSET"):
-            value = Literal("utf8mb4" if self.word("DEFAULT") else self.text())
-            if self.word("COLLATE"):
-                self.text()
+        if (
+            self.accept_word("NAMES")
+            or self.accept_word_sequence("CHARACTER", "SET")
+            or self.accept_word("CHARSET")
+        ):
+            value = Literal(
+                "utf8mb4" if self.accept_word("DEFAULT") else self.expect_identifier_or_string()
+            )
+            if self.accept_word("COLLATE"):
+                self.expect_identifier_or_string()
             return [Assignment(scope="names", name="", value=value)]
         for word in ("ROLE", "RESOURCE"):
-            if self.next.is_word(word):
+            if self.next_token.is_word(word):
                 raise not_supported_error(f"SET {word}")
-        scope = self.word("GLOBAL", "PERSIST", "PERSIST_ONLY", "SESSION", "LOCAL")
-        if self.word("TRANSACTION"):
+        scope = self.accept_word("GLOBAL", "PERSIST", "PERSIST_ONLY", "SESSION", "LOCAL")
+        if self.accept_word("TRANSACTION"):
             # Isolation level and access mode have no effect, as there are no transactions.
             self._parse_transaction_options()
             return []
-        token = self.take()
-        if token.kind is Kind.USER_VARIABLE and not scope:
+        token = self.consume_token()
+        if token.kind is TokenKind.USER_VARIABLE and not scope:
             kind = "user"
-        elif token.kind is Kind.SYSTEM_VARIABLE and not scope:
+        elif token.kind is TokenKind.SYSTEM_VARIABLE and not scope:
             kind = "global" if token.scope == "global" else "session"
-        elif token.kind in {Kind.WORD, Kind.QUOTED}:
+        elif token.kind in {TokenKind.WORD, TokenKind.QUOTED}:
             kind = "session" if scope in {"", "SESSION", "LOCAL"} else "global"
         else:
             self.index -= 1
-            raise self.error()
-        if not self.operator("=", ":="):
-            raise self.error()
+            raise self.syntax_error_at_next_token()
+        if not self.accept_operator("=", ":="):
+            raise self.syntax_error_at_next_token()
         name = token.text if kind == "user" else token.text.lower()
-        if kind != "user" and name.startswith("character_set_") and self.word("BINARY"):
+        if kind != "user" and name.startswith("character_set_") and self.accept_word("BINARY"):
             return [Assignment(scope=kind, name=name, value=Literal("binary"))]
-        return [Assignment(scope=kind, name=name, value=self.expression())]
+        return [Assignment(scope=kind, name=name, value=self.parse_expression())]
 
-    def _show(self) -> Show:
-        old_words = self.next.is_word("MASTER", "SLAVE")
+    def _parse_show(self) -> ShowStatement:
+        old_words = self.next_token.is_word("MASTER", "SLAVE")
         for words, what in _SHOW_KINDS_BY_KEYWORDS:
-            if self.words(*words):
+            if self.accept_word_sequence(*words):
                 return self._parse_show_arguments(what, old_words=old_words)
-        scope = self.word("GLOBAL", "SESSION", "LOCAL")
-        what = self.word("VARIABLES", "STATUS")
+        scope = self.accept_word("GLOBAL", "SESSION", "LOCAL")
+        what = self.accept_word("VARIABLES", "STATUS")
         if what:
             show_scope = "global" if scope == "GLOBAL" else "session"
             return self._parse_like_or_where(what.lower(), scope=show_scope)
-        if not scope and self.next.is_word(*_TABLE_SPECIFIC_SHOW_KEYWORDS):
-            raise relay_has_no_tables_error(f"SHOW {self.next.text.upper()}")
-        if not scope and self.next.is_word(*_UNSUPPORTED_SHOW_KEYWORDS):
-            raise not_supported_error(f"SHOW {self.next.text.upper()}")
-        raise self.error()
+        if not scope and self.next_token.is_word(*_TABLE_SPECIFIC_SHOW_KEYWORDS):
+            raise relay_has_no_tables_error(f"SHOW {self.next_token.text.upper()}")
+        if not scope and self.next_token.is_word(*_UNSUPPORTED_SHOW_KEYWORDS):
+            raise not_supported_error(f"SHOW {self.next_token.text.upper()}")
+        raise self.syntax_error_at_next_token()
 
-    def _parse_show_arguments(self, what: str, *, old_words: bool) -> Show:
+    def _parse_show_arguments(self, what: str, *, old_words: bool) -> ShowStatement:
         match what:
             case "binlog events":
-                file = self.text() if self.word("IN") else ""
-                position = self.integer() if self.word("FROM") else 4
-                offset, limit = self.limit()
-                return Show(what=what, file=file, position=position, offset=offset, limit=limit)
+                file = self.expect_identifier_or_string() if self.accept_word("IN") else ""
+                position = self.expect_integer() if self.accept_word("FROM") else 4
+                offset, limit = self.parse_limit_clause()
+                return ShowStatement(
+                    show_kind=what, file=file, position=position, offset=offset, limit=limit
+                )
             case "replica status":
                 channel = admin_statements.parse_channel(self)
-                self.word("NONBLOCKING")
-                return Show(what=what, old_words=old_words, channel=channel)
+                self.accept_word("NONBLOCKING")
+                return ShowStatement(
+                    show_kind=what, uses_master_slave_terms=old_words, channel=channel
+                )
             case "grants":
-                if not self.word("FOR"):
-                    return Show(what=what)
+                if not self.accept_word("FOR"):
+                    return ShowStatement(show_kind=what)
                 return self._parse_show_for_account(what)
             case "create user":
                 return self._parse_show_for_account(what)
             case "warnings" | "errors":
-                offset, limit = self.limit()
-                return Show(what=what, offset=offset, limit=limit)
+                offset, limit = self.parse_limit_clause()
+                return ShowStatement(show_kind=what, offset=offset, limit=limit)
             case (
                 "databases" | "collation" | "character set" | "function status" | "procedure status"
             ):
                 return self._parse_like_or_where(what)
             case "tables" | "full tables" | "table status" | "triggers" | "events" | "open tables":
-                database = self.text() if self.word("FROM", "IN") else None
+                database = (
+                    self.expect_identifier_or_string() if self.accept_word("FROM", "IN") else None
+                )
                 return replace(self._parse_like_or_where(what), database=database)
             case _:
-                return Show(what=what, old_words=old_words)
+                return ShowStatement(show_kind=what, uses_master_slave_terms=old_words)
 
-    def _parse_show_for_account(self, what: str) -> Show:
+    def _parse_show_for_account(self, what: str) -> ShowStatement:
         account = admin_statements.parse_account(self)
-        return Show(what=what, user=account.user, host=account.host)
+        return ShowStatement(show_kind=what, user=account.user, host=account.host)
 
-    def _parse_like_or_where(self, what: str, *, scope: str = "") -> Show:
-        if self.word("LIKE"):
-            return Show(what=what, scope=scope, pattern=self.string())
-        if self.word("WHERE"):
-            return Show(what=what, scope=scope, where=self.expression())
-        return Show(what=what, scope=scope)
+    def _parse_like_or_where(self, what: str, *, scope: str = "") -> ShowStatement:
+        if self.accept_word("LIKE"):
+            return ShowStatement(show_kind=what, scope=scope, pattern=self.expect_string_literal())
+        if self.accept_word("WHERE"):
+            return ShowStatement(show_kind=what, scope=scope, where=self.parse_expression())
+        return ShowStatement(show_kind=what, scope=scope)
 
-    def _parse_unlock(self) -> Nothing:
+    def _parse_unlock(self) -> NoOpStatement:
         """Parse UNLOCK, which is accepted without effect because clients send it when they clean
         up.
         """
         self.expect_word("TABLES", "TABLE", "INSTANCE", "BINLOG")
-        return Nothing()
+        return NoOpStatement()
 
-    def _parse_do_statement(self) -> Do:
-        expressions = [self.item()[0]]
-        while self.operator(","):
-            expressions.append(self.item()[0])
-        return Do(expressions=tuple(expressions))
+    def _parse_do_statement(self) -> DoStatement:
+        expressions = [self.parse_select_item()[0]]
+        while self.accept_operator(","):
+            expressions.append(self.parse_select_item()[0])
+        return DoStatement(expressions=tuple(expressions))
 
     def _parse_kill(self) -> Kill:
-        kind = self.word("CONNECTION", "QUERY", "HARD", "SOFT")
-        return Kill(thread_id=self.integer(), query_only=kind == "QUERY")
+        kind = self.accept_word("CONNECTION", "QUERY", "HARD", "SOFT")
+        return Kill(thread_id=self.expect_integer(), query_only=kind == "QUERY")
 
-    def _use(self) -> Use:
-        return Use(database=self.text())
+    def _parse_use(self) -> Use:
+        return Use(database=self.expect_identifier_or_string())
 
-    def _parse_transaction_control(self, first: str) -> Nothing | Transaction:
+    def _parse_transaction_control(self, first: str) -> NoOpStatement | TransactionControlStatement:
         rest = self._parse_transaction_options()
         if first in {"SAVEPOINT", "RELEASE"} or "TO" in rest:
-            return Nothing()
+            return NoOpStatement()
         is_chained = "CHAIN" in rest and "NO CHAIN" not in " ".join(rest)
-        return Transaction(is_open=first in {"BEGIN", "START"} or is_chained)
+        return TransactionControlStatement(is_open=first in {"BEGIN", "START"} or is_chained)
 
     def _parse_transaction_options(self) -> list[str]:
         """Consume and return the trailing words of a transaction statement, such as WORK, READ
         ONLY, AND NO CHAIN or TO SAVEPOINT x.
         """
         words: list[str] = []
-        while self.next.kind in {Kind.WORD, Kind.QUOTED} or self.operator(","):
-            if self.next.is_word("CONSISTENT"):
+        while self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED} or self.accept_operator(
+            ","
+        ):
+            if self.next_token.is_word("CONSISTENT"):
                 # Refuse WITH CONSISTENT SNAPSHOT. A backup or CDC client uses it to copy tables,
                 # and would wrongly conclude that the database is empty, because a relay has no
                 # tables.
                 raise relay_has_no_tables_error("START TRANSACTION WITH CONSISTENT SNAPSHOT")
-            if self.next.kind in {Kind.WORD, Kind.QUOTED}:
-                words.append(self.take().text.upper())
+            if self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED}:
+                words.append(self.consume_token().text.upper())
         return words
 
     def _parse_purge_logs(self) -> PurgeLogs:
         self.expect_word("BINARY", "MASTER")
         self.expect_word("LOGS")
-        if self.word("TO"):
-            return PurgeLogs(to=self.string())
+        if self.accept_word("TO"):
+            return PurgeLogs(to=self.expect_string_literal())
         self.expect_word("BEFORE")
-        if self.word("DATE_SUB", "SUBDATE"):
+        if self.accept_word("DATE_SUB", "SUBDATE"):
             self.expect_operator("(")
-            before = self.expression(SUM_OPERAND_PRECEDENCE)
+            before = self.parse_expression(SUM_OPERAND_PRECEDENCE)
             self.expect_operator(",")
-            seconds = self._interval()
+            seconds = self._parse_interval_seconds()
             self.expect_operator(")")
-            return PurgeLogs(before=before, seconds=seconds)
-        before = self.expression(SUM_OPERAND_PRECEDENCE)
-        return PurgeLogs(before=before, seconds=self._interval() if self.operator("-") else 0)
+            return PurgeLogs(before_time=before, interval_seconds=seconds)
+        before = self.parse_expression(SUM_OPERAND_PRECEDENCE)
+        return PurgeLogs(
+            before_time=before,
+            interval_seconds=self._parse_interval_seconds() if self.accept_operator("-") else 0,
+        )
 
-    def _interval(self) -> int:
+    def _parse_interval_seconds(self) -> int:
         """Parse `INTERVAL n unit`, and return its length in seconds."""
         self.expect_word("INTERVAL")
-        number = self.integer()
+        number = self.expect_integer()
         return number * _INTERVAL_SECONDS[self.expect_word(*_INTERVAL_SECONDS)]
 
     def _skip_unsupported_statement(self, first: str, privilege: str) -> UnsupportedAdminStatement:
@@ -445,10 +466,10 @@ class _Parser(SelectReader):
         the rest may contain passwords.
         """
         name = [first]
-        while self.next.kind is Kind.WORD and len(name) < 3:
-            name.append(self.take().text.upper())
-        while self.next.kind is not Kind.END:
-            self.take()
+        while self.next_token.kind is TokenKind.WORD and len(name) < 3:
+            name.append(self.consume_token().text.upper())
+        while self.next_token.kind is not TokenKind.END:
+            self.consume_token()
         return UnsupportedAdminStatement(name=" ".join(name), privilege=privilege)
 
 
@@ -527,14 +548,14 @@ level, and Python allows a thousand.
 """
 
 
-def parse(sql: str) -> Statement:
+def parse_sql_statement(sql: str) -> Statement:
     """Parse one SQL statement.
 
     Raises MySQLError 1064 (syntax error), 1065 (empty), 1235 (not supported) or 3170 (too long or
     too deeply nested).
     """
     parser = _Parser(sql)
-    statement = parser.statement()
+    statement = parser.parse_statement()
     # Check the depth only for a long statement, because a syntax tree cannot have more levels than
     # tokens.
     if len(parser.tokens) > SYNTAX_TREE_DEPTH_MAX:

@@ -11,7 +11,7 @@ from kingbus.mysql.resultset import Value
 ACKNOWLEDGED_STATUS_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
 
 
-class Process(Protocol):
+class ProcessListEntry(Protocol):
     """One row of SHOW PROCESSLIST, reduced to the Command column, which is needed to count the
     binlog dump threads. `queries.ProcessRow` implements this protocol.
     """
@@ -23,7 +23,7 @@ class Process(Protocol):
 class ConnectionStats(Protocol):
     """The open connections of this node; see `queries.Connections`."""
 
-    def processes(self) -> Sequence[Process]: ...
+    def processes(self) -> Sequence[ProcessListEntry]: ...
     @property
     def channel_name(self) -> str: ...
     def uptime_seconds(self) -> int: ...

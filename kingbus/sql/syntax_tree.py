@@ -35,7 +35,7 @@ class SystemVariable:
 
 
 @dataclass(frozen=True, slots=True)
-class Word:
+class BareIdentifier:
     """A bare name: a column, perhaps with its table's name, or a value such as ON in SET."""
 
     text: str
@@ -78,7 +78,7 @@ class Case:
     value.
     """
 
-    subject: "Expression | None"
+    compared_value: "Expression | None"
     branches: "tuple[tuple[Expression, Expression], ...]"
     otherwise: "Expression"
 
@@ -94,7 +94,15 @@ class Subquery:
 
 
 Expression = (
-    Literal | UserVariable | SystemVariable | Word | Star | Call | Operation | Case | Subquery
+    Literal
+    | UserVariable
+    | SystemVariable
+    | BareIdentifier
+    | Star
+    | Call
+    | Operation
+    | Case
+    | Subquery
 )
 
 
@@ -123,9 +131,9 @@ class Select:
     distinct: bool = False
     tables: tuple[Table, ...] = ()
     where: Expression | None = None
-    group: tuple[Expression, ...] = ()
+    group_by: tuple[Expression, ...] = ()
     having: Expression | None = None
-    order: tuple[tuple[Expression, bool], ...] = ()
+    order_by: tuple[tuple[Expression, bool], ...] = ()
     """The ORDER BY expressions, each with a flag that is True for DESC."""
     union: "tuple[tuple[Select, bool], ...]" = ()
     """The queries that follow UNION, each with a flag that is True for UNION ALL. ORDER BY and

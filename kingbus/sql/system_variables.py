@@ -58,7 +58,7 @@ class VariableProperties(Protocol):
     def variable(self, name: str) -> Value: ...
 
 
-class Origin(Enum):
+class VariableOrigin(Enum):
     """Where the relay gets the value of a system variable: from the source, from its own state,
     from a constant, or from the client's session.
     """
@@ -83,17 +83,17 @@ class ExistenceCondition(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Variable:
+class SystemVariableDefinition:
     """A variable: its origin, and its value or a function that reads it.
 
-    If `needs` is not met, the variable does not exist.
+    If `existence_condition` is not met, the variable does not exist.
     """
 
-    origin: Origin
+    origin: VariableOrigin
     value: Value = None
     read: Callable[[VariableProperties], Value] | None = None
-    needs: ExistenceCondition = ExistenceCondition.NOTHING
-    is_choice: bool = False
+    existence_condition: ExistenceCondition = ExistenceCondition.NOTHING
+    is_enum: bool = False
     """Whether the variable is an enumeration with more values than ON and OFF, so that SELECT
     returns it as a string.
     """
@@ -103,50 +103,50 @@ class Variable:
         """Whether the variable is a boolean, which SELECT returns as 1 or 0 and SHOW as ON or
         OFF.
         """
-        return self.value in {"ON", "OFF"} and not self.is_choice
+        return self.value in {"ON", "OFF"} and not self.is_enum
 
 
-def _relay_variable(read: Callable[[VariableProperties], Value]) -> Variable:
-    return Variable(origin=Origin.RELAY, read=read)
+def _relay_variable(read: Callable[[VariableProperties], Value]) -> SystemVariableDefinition:
+    return SystemVariableDefinition(origin=VariableOrigin.RELAY, read=read)
 
 
-def _only_for_mysql(variable: Variable) -> Variable:
-    return replace(variable, needs=ExistenceCondition.MYSQL)
+def _only_for_mysql(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=ExistenceCondition.MYSQL)
 
 
-def _only_for_mariadb(variable: Variable) -> Variable:
-    return replace(variable, needs=ExistenceCondition.MARIADB)
+def _only_for_mariadb(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=ExistenceCondition.MARIADB)
 
 
-def _only_with_semi_sync(variable: Variable) -> Variable:
-    return replace(variable, needs=ExistenceCondition.SEMI_SYNC)
+def _only_with_semi_sync(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=ExistenceCondition.SEMI_SYNC)
 
 
-def _only_before_mysql_8_3(variable: Variable) -> Variable:
-    return replace(variable, needs=ExistenceCondition.OLD_MYSQL)
+def _only_before_mysql_8_3(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=ExistenceCondition.OLD_MYSQL)
 
 
-def _only_for_auto_failover(variable: Variable) -> Variable:
-    return replace(variable, needs=ExistenceCondition.SOURCE_LIST)
+def _only_for_auto_failover(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, existence_condition=ExistenceCondition.SOURCE_LIST)
 
 
-def _as_enum_variable(variable: Variable) -> Variable:
-    return replace(variable, is_choice=True)
+def _as_enum_variable(variable: SystemVariableDefinition) -> SystemVariableDefinition:
+    return replace(variable, is_enum=True)
 
 
-def _variable_from_source(value: Value) -> Variable:
-    return Variable(origin=Origin.SOURCE, value=value)
+def _variable_from_source(value: Value) -> SystemVariableDefinition:
+    return SystemVariableDefinition(origin=VariableOrigin.SOURCE, value=value)
 
 
-def _constant_variable(value: Value) -> Variable:
-    return Variable(origin=Origin.FIXED, value=value)
+def _constant_variable(value: Value) -> SystemVariableDefinition:
+    return SystemVariableDefinition(origin=VariableOrigin.FIXED, value=value)
 
 
-def _session(value: Value) -> Variable:
-    return Variable(origin=Origin.SESSION, value=value)
+def _session(value: Value) -> SystemVariableDefinition:
+    return SystemVariableDefinition(origin=VariableOrigin.SESSION, value=value)
 
 
-TABLE: Final[Mapping[str, Variable]] = {
+SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "auto_increment_increment": _session(1),
     "auto_increment_offset": _session(1),
     "autocommit": _session("ON"),
@@ -291,7 +291,9 @@ TABLE: Final[Mapping[str, Variable]] = {
 }
 
 SOURCE_VARIABLES: Final = tuple(
-    name for name, variable in TABLE.items() if variable.origin is Origin.SOURCE
+    name
+    for name, variable in SYSTEM_VARIABLE_DEFINITIONS.items()
+    if variable.origin is VariableOrigin.SOURCE
 )
 """The system variables whose values the relay reads from the source when it connects, and then
 reports as its own.
@@ -338,8 +340,8 @@ class SystemVariables:
         place of the source.
         """
 
-    def _variable_exists(self, variable: Variable) -> bool:
-        match variable.needs:
+    def _variable_exists(self, variable: SystemVariableDefinition) -> bool:
+        match variable.existence_condition:
             case ExistenceCondition.OLD_MYSQL:
                 is_old = parse_server_version(self._properties.version).is_mysql_before(8, 3)
                 return is_old and self._properties.flavor == MYSQL
@@ -356,13 +358,17 @@ class SystemVariables:
 
     def names(self) -> list[str]:
         """Return the sorted names of all variables that exist for this session."""
-        return sorted(name for name, variable in TABLE.items() if self._variable_exists(variable))
+        return sorted(
+            name
+            for name, variable in SYSTEM_VARIABLE_DEFINITIONS.items()
+            if self._variable_exists(variable)
+        )
 
     def get(self, name: str, scope: str = "") -> Value:
         """Return a variable's value as SHOW VARIABLES shows it. Raises error 1193 for an unknown
         name.
         """
-        variable = TABLE.get(name)
+        variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
         if variable is None or not self._variable_exists(variable):
             raise unknown_variable(name)
         if name in self.switched_off:
@@ -373,21 +379,25 @@ class SystemVariables:
             return variable.read(self._properties)
         if name in _TLS_SUPPORT_VARIABLES and not self._offers_tls:
             return "DISABLED"
-        if variable.origin is Origin.SESSION and scope != "global" and name in self._session:
+        if (
+            variable.origin is VariableOrigin.SESSION
+            and scope != "global"
+            and name in self._session
+        ):
             return self._session[name]
-        if variable.origin is Origin.SOURCE:
+        if variable.origin is VariableOrigin.SOURCE:
             said = self._properties.variable(name)
             if isinstance(variable.value, int) and isinstance(said, str) and said.isdecimal():
                 return int(said)
             return variable.value if said is None else said
         return variable.value
 
-    def select(self, name: str, scope: str = "") -> Value:
+    def get_for_select(self, name: str, scope: str = "") -> Value:
         """Return a variable's value as SELECT shows it, with booleans as 1 and 0. Raises error 1193
         for an unknown name.
         """
         value = self.get(name, scope)
-        if TABLE[name].is_boolean and value in {"ON", "OFF"}:
+        if SYSTEM_VARIABLE_DEFINITIONS[name].is_boolean and value in {"ON", "OFF"}:
             return int(value == "ON")
         return value
 
@@ -403,10 +413,10 @@ class SystemVariables:
         Raises error 1193 for an unknown name, and 1238 for a read-only variable. SET GLOBAL raises
         error 1227, or 1235 for an administrator, because a relay has no global settings.
         """
-        variable = TABLE.get(name)
+        variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
         if variable is None:
             raise unknown_variable(name)
-        if variable.origin is not Origin.SESSION:
+        if variable.origin is not VariableOrigin.SESSION:
             raise read_only_variable(name)
         if scope == "global":
             raise (
@@ -420,22 +430,24 @@ class SystemVariables:
             value = _parse_on_off_value(name, value)
         elif name.startswith("character_set_"):
             value = _validate_character_set(name, value)
-        self._share.hold(
+        self._share.set_reserved_bytes(
             self._share.held - value_memory_size(self._session.get(name)) + value_memory_size(value)
         )
         self._session[name] = value
 
     def set_default(self, name: str) -> None:
         """Reset a session variable, for SET name = DEFAULT. Raises the same errors as `set`."""
-        variable = TABLE.get(name)
-        if variable is None or variable.origin is not Origin.SESSION:
+        variable = SYSTEM_VARIABLE_DEFINITIONS.get(name)
+        if variable is None or variable.origin is not VariableOrigin.SESSION:
             self.set(name, None, scope="session")
-        self._share.hold(self._share.held - value_memory_size(self._session.pop(name, None)))
+        self._share.set_reserved_bytes(
+            self._share.held - value_memory_size(self._session.pop(name, None))
+        )
 
     def clear(self) -> None:
         """Forget the session's settings."""
         self._session.clear()
-        self._share.hold(0)
+        self._share.set_reserved_bytes(0)
 
 
 def _validate_character_set(name: str, value: Value) -> Value:
@@ -453,7 +465,7 @@ def _validate_character_set(name: str, value: Value) -> Value:
         raise unknown_character_set(str(value))
     if (
         name == "character_set_client"
-        and result_charsets.CHARSET_BY_NAME.get(text) in result_charsets.WIDE
+        and result_charsets.CHARSET_BY_NAME.get(text) in result_charsets.WIDE_CHARSETS
     ):
         raise wrong_variable_value_error(name, text)
     return text

@@ -15,7 +15,7 @@ from typing import Final
 from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.resultset import Column
 
-INFORMATION_SCHEMA: Final[dict[str, str]] = {
+INFORMATION_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
     "character_sets": """
         CHARACTER_SET_NAME:v256! DEFAULT_COLLATE_NAME:v256! DESCRIPTION:v8192! MAXLEN:iu!
     """,
@@ -152,7 +152,7 @@ INFORMATION_SCHEMA: Final[dict[str, str]] = {
 }
 """The columns of each table of information_schema."""
 
-PERFORMANCE_SCHEMA: Final[dict[str, str]] = {
+PERFORMANCE_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
     "global_variables": "VARIABLE_NAME:v256! VARIABLE_VALUE:v4096",
     "session_variables": "VARIABLE_NAME:v256! VARIABLE_VALUE:v4096",
     "global_status": "VARIABLE_NAME:v256! VARIABLE_VALUE:v4096",

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.accounts.users import PROCESS, has_any_right
+from kingbus.accounts.users import RIGHT_PROCESS, has_any_right
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.errors import MySQLError, not_supported_error, relay_has_no_tables_error
 from kingbus.mysql.resultset import Column, Value
@@ -14,16 +14,16 @@ from kingbus.mysql.versions import parse_server_version
 from kingbus.sql import server_lists
 from kingbus.sql.server_lists import INFORMATION_SCHEMA
 from kingbus.sql.session import DATABASES, Connections, Session
-from kingbus.sql.source_list import PLUGIN, build_group_member_rows
+from kingbus.sql.source_list import GROUP_REPLICATION_PLUGIN_NAME, build_group_member_rows
 from kingbus.sql.status_values import status_values
 from kingbus.sql.syntax_tree import Select
-from kingbus.sql.table_columns import INFORMATION_SCHEMA as INFORMATION_TABLES
-from kingbus.sql.table_columns import PERFORMANCE_SCHEMA as PERFORMANCE_TABLES
+from kingbus.sql.table_columns import INFORMATION_SCHEMA_COLUMN_SPECS as INFORMATION_TABLES
+from kingbus.sql.table_columns import PERFORMANCE_SCHEMA_COLUMN_SPECS as PERFORMANCE_TABLES
 from kingbus.sql.table_columns import TABLES_USING_QUERY_SPELLING, parse_column_specs
 from kingbus.sql.user_table import USER_TABLE_COLUMN_SPEC, privilege_rows, user_rows
 
 PERFORMANCE_SCHEMA: Final = "performance_schema"
-MYSQL: Final = "mysql"
+MYSQL_SCHEMA: Final = "mysql"
 
 _PLUGIN_VERSION: Final = "1.0"
 
@@ -36,13 +36,13 @@ class GeneratedTable:
 
     columns: Sequence[Column]
     rows: Rows
-    keeps_names: bool = False
+    keeps_column_name_spelling: bool = False
     """Whether result columns keep the table's spelling of their names, instead of the query's
     spelling.
     """
 
 
-def shown(value: Value) -> str:
+def format_value_for_show(value: Value) -> str:
     """Format a variable's value as SHOW does, with an empty string for NULL."""
     return "" if value is None else str(value)
 
@@ -50,18 +50,18 @@ def shown(value: Value) -> str:
 def variable_rows(session: Session, scope: str) -> Rows:
     """Return a row with the name and value of each system variable."""
     variables = session.system_variables
-    return [[name, shown(variables.get(name, scope))] for name in variables.names()]
+    return [[name, format_value_for_show(variables.get(name, scope))] for name in variables.names()]
 
 
 def status_rows(session: Session, connections: Connections) -> Rows:
     """Return a row with the name and value of each status variable."""
     values = status_values(connections, tls=session.tls)
-    return [[name, shown(value)] for name, value in values.items()]
+    return [[name, format_value_for_show(value)] for name, value in values.items()]
 
 
 def process_rows(session: Session, connections: Connections) -> Rows:
     """Return a process list row for each connection that the session's user may see."""
-    everybody = has_any_right(session.rights, PROCESS)
+    everybody = has_any_right(session.rights, RIGHT_PROCESS)
     return [
         [
             process.thread_id,
@@ -87,10 +87,14 @@ def _generate_schemata_rows(session: Session, _connections: Connections) -> Rows
 
 def _generate_plugin_rows(session: Session, _connections: Connections) -> Rows:
     license_name = str(session.system_variables.get("license"))
-    found = server_lists.plugins(semi_sync=session.offers_semi_sync, license_name=license_name)
+    found = server_lists.show_plugins_result(
+        semi_sync=session.offers_semi_sync, license_name=license_name
+    )
     plugins = list(found.rows)
     if session.source_nodes():
-        plugins.append([PLUGIN, "ACTIVE", "GROUP REPLICATION", None, license_name])
+        plugins.append(
+            [GROUP_REPLICATION_PLUGIN_NAME, "ACTIVE", "GROUP REPLICATION", None, license_name]
+        )
     return [
         [
             name,
@@ -113,13 +117,13 @@ def _generate_group_member_rows(session: Session, _connections: Connections) -> 
     properties, nodes = session.properties, session.source_nodes()
     if not nodes:
         return ()
-    session.keeps_list = True
+    session.has_queried_node_list = True
     chosen = properties.preferred_node_for_replica(session.replica)
     return build_group_member_rows(nodes, properties.server_uuid, properties.version, chosen=chosen)
 
 
 def _generate_collation_rows(_session: Session, _connections: Connections) -> Rows:
-    return server_lists.collations().rows
+    return server_lists.show_collation_result().rows
 
 
 def _generate_character_set_rows(_session: Session, _connections: Connections) -> Rows:
@@ -128,7 +132,7 @@ def _generate_character_set_rows(_session: Session, _connections: Connections) -
 
 
 def _collation_charset_rows(_session: Session, _connections: Connections) -> Rows:
-    return [row[:2] for row in server_lists.collations().rows]
+    return [row[:2] for row in server_lists.show_collation_result().rows]
 
 
 _ROW_GENERATORS_BY_TABLE: Final[dict[tuple[str, str], Callable[[Session, Connections], Rows]]] = {
@@ -147,7 +151,7 @@ _ROW_GENERATORS_BY_TABLE: Final[dict[tuple[str, str], Callable[[Session, Connect
     (PERFORMANCE_SCHEMA, "processlist"): lambda session, connections: [
         [*row, "PRIMARY"] for row in process_rows(session, connections)
     ],
-    (MYSQL, "user"): lambda session, _: user_rows(
+    (MYSQL_SCHEMA, "user"): lambda session, _: user_rows(
         session, parse_column_specs(USER_TABLE_COLUMN_SPEC)
     ),
 }
@@ -158,7 +162,7 @@ empty.
 _COLUMN_SPECS_BY_SCHEMA: Final = {
     INFORMATION_SCHEMA: INFORMATION_TABLES,
     PERFORMANCE_SCHEMA: PERFORMANCE_TABLES,
-    MYSQL: {"user": USER_TABLE_COLUMN_SPEC},
+    MYSQL_SCHEMA: {"user": USER_TABLE_COLUMN_SPEC},
 }
 
 _MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
@@ -167,13 +171,13 @@ _MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
 """Tables of performance_schema that MariaDB and MySQL 5 have in information_schema."""
 
 
-def check_tables(query: Select) -> None:
+def require_only_system_tables(query: Select) -> None:
     """Raise error 1235 if a query reads any table other than the known system tables, whatever the
     current database is.
     """
     for table in query.tables:
         if table.query is not None:
-            check_tables(table.query)
+            require_only_system_tables(table.query)
         elif (
             table.database.lower() == INFORMATION_SCHEMA
             and table.name.lower() in _MOVED_TO_PERFORMANCE_SCHEMA
@@ -185,7 +189,7 @@ def check_tables(query: Select) -> None:
         ):
             raise relay_has_no_tables_error(f"SELECT from {table.name}")
     for other, _ in query.union:
-        check_tables(other)
+        require_only_system_tables(other)
 
 
 def _uses_pre_8_system_tables(session: Session) -> bool:
@@ -229,5 +233,6 @@ def generate_system_table(
     return GeneratedTable(
         parse_column_specs(description),
         () if rows is None else rows(session, connections),
-        keeps_names=schema == INFORMATION_SCHEMA and table not in TABLES_USING_QUERY_SPELLING,
+        keeps_column_name_spelling=schema == INFORMATION_SCHEMA
+        and table not in TABLES_USING_QUERY_SPELLING,
     )

@@ -30,7 +30,7 @@ have one line per server.
 """
 
 
-class Kind(Enum):
+class TokenKind(Enum):
     """The lexical category of an SQL token, such as a keyword or name, a string literal, or an
     operator.
     """
@@ -51,7 +51,7 @@ class Token:
     omits the quotes and the @.
     """
 
-    kind: Kind
+    kind: TokenKind
     text: str
     start: int
     end: int
@@ -61,7 +61,7 @@ class Token:
         """Return whether the token is one of these upper-case keywords. A quoted name never
         matches.
         """
-        return self.kind is Kind.WORD and self.text.upper() in words
+        return self.kind is TokenKind.WORD and self.text.upper() in words
 
 
 # Possessive quantifiers prevent backtracking.
@@ -148,7 +148,7 @@ def tokenize_sql(sql: str) -> list[Token]:
             raise work_limit_exceeded_error("words in a statement", TOKENS_MAX)
         start = position
         if end := _find_unescaped_string_end(sql, start):
-            tokens.append(Token(Kind.STRING, sql[start:end], start, end))
+            tokens.append(Token(TokenKind.STRING, sql[start:end], start, end))
             position = end
             continue
         match = _TOKEN_PATTERN.match(sql, start)
@@ -162,7 +162,7 @@ def tokenize_sql(sql: str) -> list[Token]:
             in_version = group == "version"
             continue
         tokens.append(_token_from_match(match, start))
-    tokens.append(Token(Kind.END, "", len(sql), len(sql)))
+    tokens.append(Token(TokenKind.END, "", len(sql), len(sql)))
     return tokens
 
 
@@ -173,19 +173,19 @@ def _token_from_match(match: re.Match[str], start: int) -> Token:
         scope = {"local": "session", "persist_only": "global", "persist": "global"}.get(
             scope, scope
         )
-        return Token(Kind.SYSTEM_VARIABLE, name.lower(), start, end, scope)
+        return Token(TokenKind.SYSTEM_VARIABLE, name.lower(), start, end, scope)
     if (name := match["user"]) is not None:
-        return Token(Kind.USER_VARIABLE, name, start, end)
+        return Token(TokenKind.USER_VARIABLE, name, start, end)
     if (name := match["user_quoted"]) is not None:
-        return Token(Kind.USER_VARIABLE, name[1:-1], start, end)
+        return Token(TokenKind.USER_VARIABLE, name[1:-1], start, end)
     if (text := match["quoted"]) is not None:
-        return Token(Kind.QUOTED, text[1:-1].replace("``", "`"), start, end)
+        return Token(TokenKind.QUOTED, text[1:-1].replace("``", "`"), start, end)
     assert match.lastgroup is not None
     kind = {
-        "string": Kind.STRING,
-        "number": Kind.NUMBER,
-        "word": Kind.WORD,
-        "operator": Kind.OPERATOR,
+        "string": TokenKind.STRING,
+        "number": TokenKind.NUMBER,
+        "word": TokenKind.WORD,
+        "operator": TokenKind.OPERATOR,
     }[match.lastgroup]
     return Token(kind, match[0], start, end)
 
@@ -206,32 +206,32 @@ class TokenReader:
         """The current nesting depth of expressions and subqueries, which the parser maintains."""
 
     @property
-    def next(self) -> Token:
+    def next_token(self) -> Token:
         """The next token, without consuming it. At the end of the statement this is the END
         token.
         """
         return self.tokens[self.index]
 
-    def error(self) -> MySQLError:
+    def syntax_error_at_next_token(self) -> MySQLError:
         """Build the syntax error 1064 for the next token."""
-        return syntax_error_near(self.sql, self.next.start)
+        return syntax_error_near(self.sql, self.next_token.start)
 
-    def take(self) -> Token:
+    def consume_token(self) -> Token:
         """Consume and return the next token."""
-        token = self.next
-        if token.kind is not Kind.END:
+        token = self.next_token
+        if token.kind is not TokenKind.END:
             self.index += 1
         return token
 
-    def word(self, *words: str) -> str:
+    def accept_word(self, *words: str) -> str:
         """Consume the next token if it is one of these keywords, and return it in upper case.
         Otherwise return "".
         """
-        if self.next.is_word(*words):
-            return self.take().text.upper()
+        if self.next_token.is_word(*words):
+            return self.consume_token().text.upper()
         return ""
 
-    def words(self, *words: str) -> bool:
+    def accept_word_sequence(self, *words: str) -> bool:
         """Consume this sequence of keywords if it comes next, and return whether it did."""
         end = self.index + len(words)
         ahead = self.tokens[self.index : end]
@@ -242,19 +242,19 @@ class TokenReader:
             return True
         return False
 
-    def operator(self, *operators: str) -> str:
+    def accept_operator(self, *operators: str) -> str:
         """Consume and return the next token if it is one of these operators. Otherwise return
         "".
         """
-        if self.next.kind is Kind.OPERATOR and self.next.text in operators:
-            return self.take().text
+        if self.next_token.kind is TokenKind.OPERATOR and self.next_token.text in operators:
+            return self.consume_token().text
         return ""
 
     def expect_word(self, *words: str) -> str:
         """Consume and return one of these keywords, or raise a syntax error."""
-        found = self.word(*words)
+        found = self.accept_word(*words)
         if not found:
-            raise self.error()
+            raise self.syntax_error_at_next_token()
         return found
 
     def expect_words(self, *words: str) -> None:
@@ -264,39 +264,43 @@ class TokenReader:
 
     def expect_operator(self, operator: str) -> None:
         """Consume this operator, or raise a syntax error."""
-        if not self.operator(operator):
-            raise self.error()
+        if not self.accept_operator(operator):
+            raise self.syntax_error_at_next_token()
 
-    def integer(self) -> int:
+    def expect_integer(self) -> int:
         """Consume and return an integer, or raise a syntax error."""
-        value = parse_integer_token(self.next.text) if self.next.kind is Kind.NUMBER else None
+        value = (
+            parse_integer_token(self.next_token.text)
+            if self.next_token.kind is TokenKind.NUMBER
+            else None
+        )
         if not isinstance(value, int):
-            raise self.error()
-        self.take()
+            raise self.syntax_error_at_next_token()
+        self.consume_token()
         return value
 
-    def text(self) -> str:
+    def expect_identifier_or_string(self) -> str:
         """Consume a string literal or an identifier and return its text, or raise a syntax
         error.
         """
-        token = self.next
-        if token.kind is Kind.STRING:
-            return unquote_string_literal(self.take().text)
-        if token.kind in {Kind.WORD, Kind.QUOTED}:
-            return self.take().text
-        raise self.error()
+        token = self.next_token
+        if token.kind is TokenKind.STRING:
+            return unquote_string_literal(self.consume_token().text)
+        if token.kind in {TokenKind.WORD, TokenKind.QUOTED}:
+            return self.consume_token().text
+        raise self.syntax_error_at_next_token()
 
-    def string(self) -> str:
+    def expect_string_literal(self) -> str:
         """Consume a string literal and return its value. Anything else, including an identifier, is
         a syntax error.
         """
-        if self.next.kind is not Kind.STRING:
-            raise self.error()
-        return self.text()
+        if self.next_token.kind is not TokenKind.STRING:
+            raise self.syntax_error_at_next_token()
+        return self.expect_identifier_or_string()
 
     def end(self) -> None:
         """Raise a syntax error unless only semicolons remain."""
-        while self.operator(";"):
+        while self.accept_operator(";"):
             pass
-        if self.next.kind is not Kind.END:
-            raise self.error()
+        if self.next_token.kind is not TokenKind.END:
+            raise self.syntax_error_at_next_token()

@@ -51,7 +51,7 @@ def visible_users(session: Session) -> Sequence[ServerUser]:
     if not has_any_right(session.rights, ADMIN):
         return []
     users = session.properties.administration.users()
-    return [user for user in users if session.bound_to in {0, user.channel}]
+    return [user for user in users if session.restricted_to_channel_id in {0, user.channel}]
 
 
 def user_rows(session: Session, columns: Sequence[Column]) -> list[list[Value]]:
@@ -119,11 +119,11 @@ def _find_visible_user(session: Session, name: str, host: str) -> ServerUser | N
     )
 
 
-def grants(session: Session, name: str | None, host: str) -> ResultSet:
+def show_grants_result(session: Session, name: str | None, host: str) -> ResultSet:
     """Answer SHOW GRANTS. Raises error 1227 without the right to see another account, and 1141 if
     the account does not exist.
     """
-    if session.is_own(name, host):
+    if session.is_own_account(name, host):
         name, host, rights = session.user, session.account_host, session.rights
     else:
         assert name is not None
@@ -143,8 +143,8 @@ def show_create_user_result(session: Session, name: str | None, host: str) -> Re
     """Answer SHOW CREATE USER. Raises error 1227 without the right to see another account, and 1396
     if the account does not exist.
     """
-    if session.is_own(name, host):
-        name, host, requirement = session.user, session.account_host, session.requirement
+    if session.is_own_account(name, host):
+        name, host, requirement = session.user, session.account_host, session.tls_requirement
     else:
         assert name is not None
         require(ADMIN, session, "CREATE USER")

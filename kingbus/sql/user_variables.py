@@ -92,7 +92,7 @@ class UserVariables:
                 "variables"
             )
         name_bytes = self._name_bytes + (0 if key in self._values else text_memory_size(key))
-        self._share.hold(size + name_bytes)
+        self._share.set_reserved_bytes(size + name_bytes)
         self._name_bytes = name_bytes
         self._values[key] = value
 
@@ -100,7 +100,7 @@ class UserVariables:
         """Forget all variables."""
         self._values.clear()
         self._name_bytes = 0
-        self._share.hold(0)
+        self._share.set_reserved_bytes(0)
 
     @property
     def checksum(self) -> Literal["CRC32", "NONE"] | None:

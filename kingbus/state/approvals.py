@@ -12,7 +12,7 @@ from collections.abc import Collection
 from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.state.instances import instances_of
+from kingbus.state.instances import list_instances
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.texts import quote_shell_word
 
@@ -23,7 +23,7 @@ server are dropped.
 """
 
 
-def format_approve_command(address: str) -> str:
+def format_approve_address_command(address: str) -> str:
     return f"kingbus instance set {quote_shell_word(address)} --approve"
 
 
@@ -36,7 +36,7 @@ def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> lis
     return _list_recorded_addresses(choice, config)
 
 
-def change_approvals(
+def update_approved_addresses(
     choice: SourceChoice,
     config: SourceConfig | None,
     *,
@@ -62,7 +62,7 @@ def change_approvals(
 
 
 def _list_recorded_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
-    found = [each.address for each in instances_of(choice, config)]
+    found = [each.address for each in list_instances(choice, config)]
     found += [each.address for each in choice.retired]
     if (promotion := get_unfinished_promotion(choice)) is not None:
         for each in (promotion, promotion.unfinished):

@@ -6,9 +6,9 @@ from kingbus.pb.command_pb2 import AuditLines
 from kingbus.state.last_lines import LineSizeLimits, append_within_limits, has_oversized_line
 
 if TYPE_CHECKING:
-    from kingbus.state.contents import RelayContents
+    from kingbus.state.contents import RelayStateData
 
-AUDIT_VERSION: Final = 6
+MIN_VERSION_FOR_AUDIT_LOG: Final = 6
 """The lowest format version of Raft log commands and saved relay states that can contain lines of
 the audit log.
 """
@@ -17,7 +17,7 @@ AUDIT_LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10
 
 
-def apply_audit(state: "RelayContents", added: AuditLines) -> str:
+def append_audit_lines(state: "RelayStateData", added: AuditLines) -> str:
     """Append lines to the replicated audit log, and drop the oldest lines that exceed the log's
     size limits.
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus.pb.command_pb2 import Authentication, MemberAttributes
 
-AUTHENTICATION_VERSION: Final = 11
+MIN_VERSION_FOR_AUTH_ANNOUNCEMENT: Final = 11
 """The lowest format version of Raft log commands with which a node can tell the cluster that the
 node's configuration requires clients to log in.
 """

@@ -3,10 +3,10 @@
 from kingbus.binlog.gtid import MalformedGtidSetError
 from kingbus.pb.command_pb2 import BackupNote
 from kingbus.state.backups import BACKUP_NAME_PATTERN, Backup, describe_backup_limit
-from kingbus.state.contents import RelayContents
+from kingbus.state.contents import RelayStateData
 
 
-def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
+def apply_backup_registration(state: RelayStateData, note: BackupNote) -> str:
     """Add a database backup to the cluster's list of registered backups, or remove a backup from
     the list.
 
@@ -20,7 +20,7 @@ def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
         del changed[note.name]
     else:
         try:
-            changed[note.name] = Backup.of(note)
+            changed[note.name] = Backup.from_protobuf(note)
         except MalformedGtidSetError as error:
             return f"a malformed GTID set: {error}"
         if not BACKUP_NAME_PATTERN.fullmatch(note.name):
@@ -29,7 +29,7 @@ def apply_backup_note(state: RelayContents, note: BackupNote) -> str:
             return reason
     if state.files:
         changed_note = BackupNote(name=note.name)
-        before_note = before.note(note.name) if before is not None else None
-        state.list_changes.note(state.index, changed_note, before_note)
+        before_note = before.to_protobuf(note.name) if before is not None else None
+        state.list_changes.record_previous_value(state.index, changed_note, before_note)
     state.backups = changed
     return ""

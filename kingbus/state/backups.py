@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple, Self
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import BackupNote
 
 BACKUP_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
@@ -29,13 +29,13 @@ class Backup(NamedTuple):
     time: int
 
     @classmethod
-    def of(cls, note: BackupNote) -> Self:
+    def from_protobuf(cls, note: BackupNote) -> Self:
         """Build a registered backup from the protobuf message that the Raft log stores. Raises
         MalformedGtidSetError if the backup's GTID set is invalid.
         """
         return cls(GtidSet.decode(note.gtids), note.time)
 
-    def note(self, name: str) -> BackupNote:
+    def to_protobuf(self, name: str) -> BackupNote:
         return BackupNote(name=name, gtids=self.gtids.encode(), time=self.time)
 
     def contains(self, gtids: GtidSet) -> bool:
@@ -43,7 +43,7 @@ class Backup(NamedTuple):
 
         A MariaDB backup names only the last GTID of each domain.
         """
-        position = Position.of(self.gtids)
+        position = MariadbGtidPosition.from_gtid_set(self.gtids)
         return position.contains(gtids) if position.last else self.gtids.contains(gtids)
 
 

@@ -17,12 +17,12 @@ from numpy.typing import NDArray
 from kingbus.binlog.gtid import format_gtid, is_valid_gtid_tag
 from kingbus.pb.command_pb2 import EventBatch, SourceSkip
 from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
-from kingbus.state.contents import FIRST_EVENT_POSITION, RelayContents
+from kingbus.state.contents import FIRST_EVENT_POSITION, RelayStateData
 
 FILE_NAME_LENGTH_MAX: Final = 512  # This limit is FN_REFLEN, MySQL's own maximum length of a path.
 GTID_NUMBER_MAX: Final = (1 << 63) - 2
 PACKET_HEADER_BYTES: Final = 4
-NUMPY_THRESHOLD: Final = 64
+NUMPY_DECODE_THRESHOLD_ITEMS: Final = 64
 Uint32Values: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
 # This limit is far above the size of any Raft log entry, and keeps sums of offsets from
 # overflowing.
@@ -30,7 +30,7 @@ PACKETS_BYTES_MAX: Final = 1 << 30
 
 
 def find_batch_error(
-    state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange], packet_bytes: int
+    state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange], packet_bytes: int
 ) -> str:
     """Validate a batch of binlog events before it is applied. Returns the first reason to ignore
     the batch, or "" if it is valid.
@@ -44,7 +44,7 @@ def find_batch_error(
     )
 
 
-def find_source_skip_error(state: RelayContents, skip: SourceSkip) -> str:
+def find_source_skip_error(state: RelayStateData, skip: SourceSkip) -> str:
     """Validate a command that records a range of binlog positions which the source did not send.
 
     Returns the first reason to ignore the command, or "" if it is valid.
@@ -66,7 +66,7 @@ def find_source_skip_error(state: RelayContents, skip: SourceSkip) -> str:
     return ""
 
 
-def _find_session_error(state: RelayContents, meta: EventBatch | SourceSkip) -> str:
+def _find_session_error(state: RelayStateData, meta: EventBatch | SourceSkip) -> str:
     if meta.channel != state.channel:
         return (
             f"the binlog events are for replication channel {meta.channel}, which this relay does "
@@ -121,7 +121,9 @@ def _decode_uint32_array(encoded: bytes) -> Uint32Values:
     """
     count = len(encoded) // 4
     return (
-        np.frombuffer(encoded, "<u4") if count > NUMPY_THRESHOLD else unpack(f"<{count}I", encoded)
+        np.frombuffer(encoded, "<u4")
+        if count > NUMPY_DECODE_THRESHOLD_ITEMS
+        else unpack(f"<{count}I", encoded)
     )
 
 
@@ -133,7 +135,7 @@ def _is_increasing(numbers: Uint32Values, more_than: int) -> bool:
     return bool((numbers[:-1] + np.uint32(more_than) < numbers[1:]).all())
 
 
-def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
+def _find_binlog_order_error(state: RelayStateData, meta: EventBatch) -> str:
     """Check that a batch of binlog events either continues the newest binlog file exactly at its
     end, or correctly begins a new file. Returns a description of the error, or "".
     """
@@ -180,7 +182,7 @@ def _find_binlog_order_error(state: RelayContents, meta: EventBatch) -> str:
     return ""
 
 
-def _was_binlog_name_used(state: RelayContents, name: str) -> bool:
+def _was_binlog_name_used(state: RelayStateData, name: str) -> bool:
     """Return whether a binlog file with this name was already received from the current source,
     even if that file has since been purged.
 
@@ -191,7 +193,7 @@ def _was_binlog_name_used(state: RelayContents, name: str) -> bool:
     return epoch in {names.get(name), names.get(f"e{epoch}-{name}")}
 
 
-def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
+def _find_transaction_error(state: RelayStateData, meta: EventBatch) -> str:
     """Check that the transaction boundaries in a batch of binlog events agree with each other, and
     with any incomplete transaction from the previous batch. Returns a description of the error, or
     "".
@@ -230,7 +232,7 @@ def _find_transaction_error(state: RelayContents, meta: EventBatch) -> str:
     return ""
 
 
-def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange]) -> str:
+def find_gtid_error(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]) -> str:
     """Check that the GTIDs in a batch of binlog events are well-formed and new, so that no
     transaction is stored twice. Returns a description of the error, or "".
     """
@@ -245,7 +247,7 @@ def find_gtid_error(state: RelayContents, meta: EventBatch, runs: Sequence[GtidR
             return f"the event batch has an invalid range of GTID numbers, {first} to {last}"
         if tag and (uuid, tag) not in reached and not is_valid_gtid_tag(tag):
             return "a GTID in the event batch has an invalid tag"
-        if uuid and state.executed.overlaps_run(uuid, tag, first, last):
+        if uuid and state.executed.overlaps_range(uuid, tag, first, last):
             return (
                 f"the event batch repeats a transaction: {format_gtid(uuid, tag, first)} or a "
                 "later GTID is held already by the relay"

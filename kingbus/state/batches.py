@@ -21,8 +21,8 @@ from kingbus.state.batch_rows import (
     clear_sendfile_fields,
     gtid_set_from_ranges,
 )
-from kingbus.state.changes import Changes, VisibleEnd
-from kingbus.state.contents import RelayContents, copy_protobuf_message
+from kingbus.state.changes import CommandResult, ReadableBinlogEnd
+from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.purges import drop_oldest_binlog_files
 from kingbus.state.records import build_next_file_start
 
@@ -33,7 +33,9 @@ small.
 """
 
 
-def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet_bytes: int) -> str:
+def apply_batch(
+    state: RelayStateData, changes: CommandResult, meta: EventBatch, packet_bytes: int
+) -> str:
     runs = [(run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs]
     reason = find_batch_error(state, meta, runs, packet_bytes)
     if reason:
@@ -56,17 +58,17 @@ def apply_batch(state: RelayContents, changes: Changes, meta: EventBatch, packet
         file.first_received = file.first_received or meta.received_time
         file.last_received = meta.received_time
     if meta.visible_packets:
-        changes.visible_moved = True
-        move_visible_end(state, changes.index, meta)
+        changes.has_readable_end_moved = True
+        advance_readable_position(state, changes.index, meta)
     if meta.HasField("file_start"):
         # Save the relay state at once if binlog files were deleted. After a restart, the saved
         # state may lack newer files, but must never refer to a deleted file.
         changes.checkpoint = bool(changes.deleted_files)
-        changes.checkpoint_due = state.is_checkpoint_due
+        changes.should_save_state_soon = state.is_checkpoint_due
     return ""
 
 
-def apply_source_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
+def apply_source_skip(state: RelayStateData, changes: CommandResult, skip: SourceSkip) -> str:
     """Record that the source skipped a range of its binlog, and let replicas read up to the end of
     that range.
 
@@ -80,7 +82,7 @@ def apply_source_skip(state: RelayContents, changes: Changes, skip: SourceSkip) 
     return ""
 
 
-def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch) -> None:
+def _start_binlog_file(state: RelayStateData, changes: CommandResult, meta: EventBatch) -> None:
     ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
@@ -93,7 +95,7 @@ def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch)
     # After an operator has accepted a gap in the GTIDs, serve the next binlog file under a prefixed
     # name such as `e2-binlog.000007`. A ROTATE event before the gap may have announced the
     # unprefixed name, and a replica at that position must not silently continue across the gap.
-    served_name = state.free_name(
+    served_name = state.choose_unique_file_name(
         state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
     )
     state.names_used.add(served_name, state.epoch)
@@ -121,17 +123,18 @@ def _start_binlog_file(state: RelayContents, changes: Changes, meta: EventBatch)
     state.accepted_gap, state.gap_keeps_files = GtidSet(), False
 
 
-def compress_closed_file_gtids(state: RelayContents) -> None:
+def compress_closed_file_gtids(state: RelayStateData) -> None:
     """Save memory by compressing the GTID sets of the most recently closed binlog file, unless that
     file is the oldest stored file.
 
-    This function runs when the next binlog file starts, or earlier from `Relays.do_postponed`.
+    This function runs when the next binlog file starts, or earlier from
+    `RelayStateMachine.run_one_postponed_task`.
     """
     if len(state.files) > 2:
-        state.files[-2] = state.packed_sets.pack(state.files[-2])
+        state.files[-2] = state.packed_sets.compress_row_gtid_sets(state.files[-2])
 
 
-def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
+def _drop_files_before_gap(state: RelayStateData, changes: CommandResult) -> None:
     """Drop all binlog files before a GTID gap that an operator has accepted, so that replicas are
     served only from the first file after the gap.
 
@@ -144,7 +147,7 @@ def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
     drop_oldest_binlog_files(state, changes, len(state.files) - 1)
 
 
-def _record_skipped_range(state: RelayContents, changes: Changes, end: int) -> None:
+def _record_skipped_range(state: RelayStateData, changes: CommandResult, end: int) -> None:
     """Record that the source did not send the current binlog file's events up to position `end`,
     and let replicas read up to that position.
 
@@ -157,11 +160,11 @@ def _record_skipped_range(state: RelayContents, changes: Changes, end: int) -> N
         row.gaps.add(start=row.end_position, end=end)
     row.end_position = end
     state.visible = replace(state.visible, position=end)
-    changes.visible_moved = True
+    changes.has_readable_end_moved = True
 
 
 def _record_transactions(
-    state: RelayContents, meta: EventBatch, runs: list[GtidRange], row: BatchRow
+    state: RelayStateData, meta: EventBatch, runs: list[GtidRange], row: BatchRow
 ) -> None:
     """Add the transactions that end in this batch of binlog events to the executed GTID set, and
     remember the last transaction if its end has not arrived yet.
@@ -193,7 +196,7 @@ def _record_transactions(
 
 
 def _new_open_transaction(
-    state: RelayContents,
+    state: RelayStateData,
     meta: EventBatch,
     row: BatchRow,
     gtid: GtidRange,
@@ -219,7 +222,7 @@ def _new_open_transaction(
     return begun
 
 
-def move_visible_end(state: RelayContents, index: int, meta: EventBatch) -> None:
+def advance_readable_position(state: RelayStateData, index: int, meta: EventBatch) -> None:
     """Let replicas read up to the end of the last complete transaction in the batch of events in
     Raft log entry `index`.
     """
@@ -230,7 +233,7 @@ def move_visible_end(state: RelayContents, index: int, meta: EventBatch) -> None
     if meta.HasField("last_transaction"):
         state.last_transaction = copy_protobuf_message(meta.last_transaction)
         state.last_event_time = meta.last_time or state.last_event_time
-    state.visible = VisibleEnd(
+    state.visible = ReadableBinlogEnd(
         index=index,
         packets=meta.visible_packets,
         file=row.ordinal,

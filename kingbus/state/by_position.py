@@ -16,7 +16,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 
 GTIDS_BY_POSITION_KEY: Final = "gtids_by_position"
-GTID_MODE_CHANGE_VERSION: Final = 9
+MIN_VERSION_FOR_GTID_MODE_CHANGE: Final = 9
 """The first command version in which a relay can change from replicating by binlog position to
 GTIDs. Earlier nodes would neither keep nor check the set of GTIDs that were received by position.
 """
@@ -28,10 +28,10 @@ def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
 
     The set is empty if the relay never changed its mode.
     """
-    return GtidSet.parse(inherited_settings(source).get(GTIDS_BY_POSITION_KEY, ""))
+    return GtidSet.parse(settings_for_next_connection(source).get(GTIDS_BY_POSITION_KEY, ""))
 
 
-def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
+def settings_for_next_connection(source: ReceiverSession | None) -> dict[str, str]:
     """Return the settings that the next connection to the source must take over from this one.
 
     The only such setting is the set of GTIDs that were received by binlog position, before the
@@ -42,8 +42,10 @@ def inherited_settings(source: ReceiverSession | None) -> dict[str, str]:
     return {GTIDS_BY_POSITION_KEY: source.variables[GTIDS_BY_POSITION_KEY]}
 
 
-def has_only_gtids(source: ReceiverSession | None) -> bool:
+def all_transactions_have_gtids(source: ReceiverSession | None) -> bool:
     """Return whether every transaction received so far, including over this connection to the
     source, is known to have a GTID.
     """
-    return source is None or (source.mode != "position" and not inherited_settings(source))
+    return source is None or (
+        source.mode != "position" and not settings_for_next_connection(source)
+    )

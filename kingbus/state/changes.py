@@ -16,7 +16,7 @@ ALREADY_APPLIED: Final = "already applied"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class VisibleEnd:
+class ReadableBinlogEnd:
     """The end of the last complete transaction, which replicas must not read past. It lies after
     the first `packets` packets of Raft log entry `index`.
 
@@ -33,29 +33,30 @@ class VisibleEnd:
 
 
 @dataclass(slots=True, kw_only=True)
-class Changes:
+class CommandResult:
     """The outcome of applying one Raft log command: whether the command was accepted, and what must
     be written to or deleted from RocksDB.
 
     The rows are never modified later, so the caller may keep them. A binlog file gets its own row
     when the file closes; until then only the saved relay state (the checkpoint) describes the file.
 
-    `truncated_batch` replaces the stored row of a batch of events. `deleted_batches` are the Raft
-    log indexes whose rows are deleted; some may never have had a row. `checkpoint` requires saving
-    the relay state in the same write, and `checkpoint_due` in that write or soon after.
+    `truncated_batch_row` replaces the stored row of a batch of events. `deleted_batch_indexes` are
+    the Raft log indexes whose rows are deleted; some may never have had a row. `checkpoint`
+    requires saving the relay state in the same write, and `should_save_state_soon` in that write or
+    soon after.
     """
 
     index: int
-    accepted: bool = False
+    is_accepted: bool = False
     reason: str = ""
     batch_row: BatchRow | None = None
     file_rows: list[FileRow] = field(default_factory=list)
-    deleted_batches: Sequence[int] = ()
-    truncated_batch: tuple[int, BatchRow] | None = None
+    deleted_batch_indexes: Sequence[int] = ()
+    truncated_batch_row: tuple[int, BatchRow] | None = None
     deleted_files: list[int] = field(default_factory=list)
-    visible_moved: bool = False
+    has_readable_end_moved: bool = False
     checkpoint: bool = False
-    checkpoint_due: bool = False
+    should_save_state_soon: bool = False
     removed_channel: Channel | None = None
     """The replication channel that the command removed, whose stored data must all be deleted, or
     None.
@@ -65,5 +66,5 @@ class Changes:
     state just before the file. Otherwise it is None.
 
     That state is stored so that a new node can start from the file once older files are purged; see
-    `RelayState.at_start`.
+    `RelayState.rebuild_state_at_oldest_file`.
     """

@@ -28,29 +28,29 @@ address first in the list of source addresses.
 """
 REASON_FAILOVER: Final = "failover"
 """The server became the source because an operator failed over to it."""
-REASON_PROMOTED: Final = "promoted"
+REASON_SERVER_PROMOTED: Final = "promoted"
 """The server became the source because it was promoted while the previous source was lost or
 read-only.
 """
-REASON_ADDRESS_MOVED: Final = "moved"
+REASON_ADDRESS_REASSIGNED: Final = "moved"
 """The server became the source because the source's address now leads to it."""
 REASON_EQUIVALENT_PEER: Final = "peer"
 """The reason recorded when the relay switched to an interchangeable source: another member of the
 same replication group, or another replica.
 """
 
-ABANDONED_TRANSACTIONS_MAX: Final = 12
+REUSED_GTID_RECORDS_MAX: Final = 12
 """The maximum number of records of transactions that a source has lost and whose GTIDs the source
 then used for other transactions. The limit is low because checking a possible new source against
 each record may need a binlog dump from that server.
 """
-RESTORED_SERVERS_MAX: Final = 32
+RESTORED_SERVER_RECORDS_MAX: Final = 32
 FORMER_SOURCES_MAX: Final = 32
 """The maximum number of former sources that are remembered. Older ones lack so many transactions
 that they could never be chosen again.
 """
 
-_SOURCE_SPECIFIC_FIELDS: Final = (
+_FIELDS_RESET_ON_NEW_SOURCE: Final = (
     "is_replica",
     "unproven_at",
     "semi_sync",
@@ -69,7 +69,7 @@ def select_gtids_written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
     """Return the GTIDs in `gtids` that originate from the server `source_uuid`."""
     if found := _MARIADB_UUID_PATTERN.match(source_uuid):
         server_id = int(found[1])
-        return gtids.only(
+        return gtids.filter_by_uuids(
             {
                 k
                 for k in gtids.uuids()
@@ -77,7 +77,7 @@ def select_gtids_written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
             }
         )
     try:
-        return gtids.only({UUID(source_uuid).bytes})
+        return gtids.filter_by_uuids({UUID(source_uuid).bytes})
     except ValueError:
         return GtidSet()
 
@@ -110,7 +110,7 @@ def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
     )
 
 
-def implied_choice(
+def derive_source_record(
     config: SourceConfig, source: ReceiverSession | None, *, has_session: bool
 ) -> SourceChoice:
     """Derive the record of which server is the source from the configuration and the last
@@ -129,7 +129,7 @@ def implied_choice(
     return choice
 
 
-def copy_with_next_number(choice: SourceChoice) -> SourceChoice:
+def copy_with_next_revision(choice: SourceChoice) -> SourceChoice:
     """Copy the record of which server is the source and increment its revision number, so that the
     caller can modify and propose the copy.
     """
@@ -139,7 +139,7 @@ def copy_with_next_number(choice: SourceChoice) -> SourceChoice:
     return following
 
 
-def replaced(
+def build_record_for_new_source(
     choice: SourceChoice, executed: GtidSet, *, address: str, server_uuid: str, reason: str
 ) -> SourceChoice:
     """Build the next revision of the cluster's record of its replication source, with the server at
@@ -164,8 +164,8 @@ def replaced(
             lost_at=choice.promotion.time if is_lost else 0,
         )
         retired.insert(0, former)
-    found = copy_with_next_number(choice)
-    for name in _SOURCE_SPECIFIC_FIELDS:
+    found = copy_with_next_revision(choice)
+    for name in _FIELDS_RESET_ON_NEW_SOURCE:
         found.ClearField(name)
     found.address, found.server_uuid, found.reason = address, server_uuid, reason
     found.retired.extend(retired[:FORMER_SOURCES_MAX])
@@ -178,7 +178,7 @@ def replaced(
     return found
 
 
-def choice_for_config(
+def update_source_for_new_config(
     choice: SourceChoice,
     executed: GtidSet,
     before: SourceConfig | None,
@@ -192,7 +192,7 @@ def choice_for_config(
     address. `source` describes the last connection to a source.
     """
     if choice.is_safe and not now.semi_sync:
-        choice = copy_with_next_number(choice)
+        choice = copy_with_next_revision(choice)
         choice.is_safe = False
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
@@ -200,17 +200,17 @@ def choice_for_config(
     if not choice.address:
         # No replication source is recorded yet, so take the source from the configuration and keep
         # the record's other data (filtered replicas and approved addresses).
-        first = copy_with_next_number(choice)
-        first.MergeFrom(implied_choice(now, source, has_session=False))
+        first = copy_with_next_revision(choice)
+        first.MergeFrom(derive_source_record(now, source, has_session=False))
         return first
     if new[:1] == old[:1] and (choice.address in new or choice.address not in old):
         return choice
-    return replaced(
+    return build_record_for_new_source(
         choice, executed, address=new[0], server_uuid="", reason=REASON_NAMED_BY_OPERATOR
     )
 
 
-def left_out_at(choice: SourceChoice, server_uuid: str) -> GtidSet:
+def get_gtids_skipped_by_recovery(choice: SourceChoice, server_uuid: str) -> GtidSet:
     """Return the GTIDs of the transactions that were deliberately skipped when the server
     `server_uuid` was restored by a point-in-time recovery.
     """
@@ -227,11 +227,11 @@ def record_restored_server(
     Returns the next revision of `choice`, in which `left_out` replaces any GTIDs recorded for that
     server before.
     """
-    found, uuid = copy_with_next_number(choice), server_uuid.lower()
+    found, uuid = copy_with_next_revision(choice), server_uuid.lower()
     own = [RestoredServer(server_uuid=uuid, left_out=left_out.encode())] if left_out else []
     others = [each for each in choice.restored if each.server_uuid != uuid]
     del found.restored[:]
-    found.restored.extend([*own, *others][:RESTORED_SERVERS_MAX])
+    found.restored.extend([*own, *others][:RESTORED_SERVER_RECORDS_MAX])
     return found
 
 
@@ -246,7 +246,7 @@ def decode_optional_gtid_set(gtids: bytes) -> GtidSet:
     return GtidSet.decode(gtids) if gtids else GtidSet()
 
 
-def encoded(gtids: GtidSet) -> bytes:
+def encode_optional_gtid_set(gtids: GtidSet) -> bytes:
     """Encode a GTID set for a protobuf field. An empty set becomes empty bytes."""
     return gtids.encode() if gtids else b""
 

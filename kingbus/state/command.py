@@ -23,7 +23,7 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     User,
 )
-from kingbus.state.authentication import AUTHENTICATION_VERSION
+from kingbus.state.authentication import MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
@@ -34,69 +34,69 @@ Version 2 added users that are valid on all listeners, accepted GTID gaps, repli
 position, MariaDB sources, compressed connections and the source's server variables. Version 3 added
 named replication channels. `version_needed` lists the additions of versions 4 to 16.
 """
-TABLE_WILDCARDS_VERSION: Final = 16
+MIN_VERSION_FOR_TABLE_WILDCARDS: Final = 16
 """The lowest format version of Raft log commands in which a user's table filter may exclude tables,
 or use wildcards other than `DB.*`.
 """
-CANDIDATE_PRIORITY_VERSION: Final = 16
+MIN_VERSION_FOR_FAILOVER_PRIORITY: Final = 16
 """The first command version that stores the addresses approved for automatic failover, the
 priorities of failover candidates, and whether a source still waits to be made writable.
 """
-SUSPECT_SERVERS_VERSION: Final = 16
+MIN_VERSION_FOR_SUSPECT_SERVERS: Final = 16
 """The lowest format version of Raft log commands that can record why a database server's rows may
 differ from the source's rows.
 """
-FILE_NAME_RANGES_VERSION: Final = 16
+MIN_VERSION_FOR_FILE_NAME_RANGES: Final = 16
 """The lowest format version of Raft log commands that lets nodes store past binlog file names as
 ranges, such as binlog.000001 to binlog.000900, instead of name by name.
 """
-INSTANCES_VERSION: Final = 15
+MIN_VERSION_FOR_INSTANCE_LIST: Final = 15
 """The lowest format version of Raft log commands that can store the list of database servers with
 their roles, and maintenance periods.
 """
-SEGMENT_COPY_VERSION: Final = 15
+MIN_VERSION_FOR_SEGMENT_COPY: Final = 15
 """The first version in which a node can read Raft log segments that were copied from another node.
 No command requires this version.
 """
-SOURCE_SKIP_VERSION: Final = 14
+MIN_VERSION_FOR_SKIPPED_RANGES: Final = 14
 """The first command version that can record a range of binlog positions which the source did not
 send, before any event follows that range.
 """
-PROMOTION_VERSION: Final = 13
+MIN_VERSION_FOR_PROMOTIONS: Final = 13
 """The first command version that records promotions, and whether semi-sync protects commits."""
-EMPTY_TRANSACTIONS_VERSION: Final = 13
+MIN_VERSION_FOR_EMPTY_TRANSACTIONS: Final = 13
 """The first command version in which a point-in-time recovery can replace unwanted transactions
 with empty transactions.
 """
-PACKED_SEGMENTS_VERSION: Final = 12
+MIN_VERSION_FOR_PACKED_SEGMENTS: Final = 12
 """The first version in which a node can read Raft log segments that were rewritten in compact
 (packed) form. No command requires this version.
 """
-CLUSTER_IDENTITY_VERSION: Final = 11
+MIN_VERSION_FOR_CLUSTER_IDENTITY: Final = 11
 """The first command version that gives a new cluster a random identity."""
-ADVERTISED_ADDRESS_VERSION: Final = 7
+MIN_VERSION_FOR_ADVERTISED_ADDRESS: Final = 7
 """The first command version that stores the addresses at which replicas reach each kingbus node."""
-FOLLOW_GROUP_MEMBER_VERSION: Final = 10
+MIN_VERSION_FOR_GROUP_REPLICATION: Final = 10
 """The first command version that stores which member of a MySQL replication group the relay pulls
 from.
 """
-JOURNAL_VERSION: Final = 9
+MIN_VERSION_FOR_EVENT_JOURNAL: Final = 9
 """The first command version that can store lines of the cluster's event journal."""
-PROBLEM_CODES_VERSION: Final = 11
+MIN_VERSION_FOR_PROBLEM_CODES: Final = 11
 """The first command version in which lines of the cluster's event journal carry a problem code."""
-SOURCE_CHOICE_VERSION: Final = 11
+MIN_VERSION_FOR_SOURCE_RECORD: Final = 11
 """The first command version that records in the log which server is the source."""
-GAP_KEEPS_FILES_VERSION: Final = 11
+MIN_VERSION_FOR_FILES_BEFORE_GAP: Final = 11
 """The first command version that keeps the binlog files before an accepted GTID gap."""
-OUT_OF_ORDER_GTIDS_VERSION: Final = 11
+MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS: Final = 11
 """The first command version that serves a MariaDB domain whose sequence numbers do not always
 increase.
 """
-TRIAL_RESTORE_VERSION: Final = 11
+MIN_VERSION_FOR_TRIAL_RESTORE: Final = 11
 """The first command version that can mark a cluster as a trial, restored from an archive only to
 test the restore.
 """
-USER_TABLE_FILTER_VERSION: Final = 11
+MIN_VERSION_FOR_USER_TABLE_FILTER: Final = 11
 """The first command version that stores a user's table filter and the user's account at the
 source.
 """
@@ -125,7 +125,11 @@ class UnknownCommandVersionError(KingbusError):
 
 def min_version_for_journal(lines: Iterable[JournalLine]) -> int:
     """Return the lowest command version that understands all of these journal lines."""
-    return PROBLEM_CODES_VERSION if any(each.code for each in lines) else JOURNAL_VERSION
+    return (
+        MIN_VERSION_FOR_PROBLEM_CODES
+        if any(each.code for each in lines)
+        else MIN_VERSION_FOR_EVENT_JOURNAL
+    )
 
 
 def version_needed(command: Command) -> int:
@@ -135,23 +139,23 @@ def version_needed(command: Command) -> int:
     versions keeps working.
     """
     if command.event_batch.falls:
-        return OUT_OF_ORDER_GTIDS_VERSION
+        return MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
     if command.event_batch.received_time or command.event_batch.caught_up_time:
         return 4
-    needed = _min_version_for_kind(command)
+    needed = _min_version_for_command_type(command)
     return max(needed, 3) if get_command_channel(command) else needed
 
 
-def _min_version_for_kind(command: Command) -> int:
+def _min_version_for_command_type(command: Command) -> int:
     match command.WhichOneof("kind"):
         case "source_choice":
             return min_version_for_source_choice(command.source_choice)
         case "source_skip":
-            return SOURCE_SKIP_VERSION
+            return MIN_VERSION_FOR_SKIPPED_RANGES
         case "pack_names":
-            return FILE_NAME_RANGES_VERSION
+            return MIN_VERSION_FOR_FILE_NAME_RANGES
         case "drawn_identity":
-            return CLUSTER_IDENTITY_VERSION
+            return MIN_VERSION_FOR_CLUSTER_IDENTITY
         case "journal":
             return min_version_for_journal(command.journal.lines)
         case "channel_removal":
@@ -171,9 +175,9 @@ def _min_version_for_kind(command: Command) -> int:
         case "member_attributes":
             attributes = command.member_attributes
             if attributes.HasField("authentication"):
-                return AUTHENTICATION_VERSION
+                return MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
             if attributes.advertised:
-                return ADVERTISED_ADDRESS_VERSION
+                return MIN_VERSION_FOR_ADVERTISED_ADDRESS
             return 6 if attributes.peer_tls or attributes.key_ids else 1
         case "audit":
             return 6
@@ -198,18 +202,18 @@ def _min_version_for_kind(command: Command) -> int:
         case "accept_gap":
             gap = command.accept_gap
             return (
-                SOURCE_CHOICE_VERSION
+                MIN_VERSION_FOR_SOURCE_RECORD
                 if gap.abandoned
-                else GAP_KEEPS_FILES_VERSION
+                else MIN_VERSION_FOR_FILES_BEFORE_GAP
                 if gap.keeps_files
                 else 2
             )
         case "source_config":
             config = command.source_config
             if config.trial:
-                return TRIAL_RESTORE_VERSION
+                return MIN_VERSION_FOR_TRIAL_RESTORE
             if config.follow:
-                return FOLLOW_GROUP_MEMBER_VERSION
+                return MIN_VERSION_FOR_GROUP_REPLICATION
             if config.connect_timeout:
                 return 4
             is_plain = config.mode in {"", "gtid"} and config.flavor in {"", "mysql"}
@@ -238,18 +242,18 @@ def min_version_for_source_choice(choice: SourceChoice) -> int:
     older versions would drop some of its fields.
     """
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
-        return TABLE_WILDCARDS_VERSION
+        return MIN_VERSION_FOR_TABLE_WILDCARDS
     if choice.servers:
-        return SUSPECT_SERVERS_VERSION
+        return MIN_VERSION_FOR_SUSPECT_SERVERS
     if choice.HasField("approved"):
-        return CANDIDATE_PRIORITY_VERSION
+        return MIN_VERSION_FOR_FAILOVER_PRIORITY
     if any(each.awaits_opening or each.HasField("priority") for each in choice.instances):
-        return CANDIDATE_PRIORITY_VERSION
+        return MIN_VERSION_FOR_FAILOVER_PRIORITY
     if choice.instances or choice.maintenance_until:
-        return INSTANCES_VERSION
+        return MIN_VERSION_FOR_INSTANCE_LIST
     has_promotion = choice.HasField("promotion") or choice.is_guarded
     is_new = has_promotion or choice.is_safe or choice.unsafe or choice.incident
-    return PROMOTION_VERSION if is_new else SOURCE_CHOICE_VERSION
+    return MIN_VERSION_FOR_PROMOTIONS if is_new else MIN_VERSION_FOR_SOURCE_RECORD
 
 
 def min_version_for_user(user: User) -> int:
@@ -260,11 +264,11 @@ def min_version_for_user(user: User) -> int:
     rights.
     """
     if has_wildcards_or_exclusions(user.tables):
-        return TABLE_WILDCARDS_VERSION
+        return MIN_VERSION_FOR_TABLE_WILDCARDS
     if user.empties:
-        return EMPTY_TRANSACTIONS_VERSION
+        return MIN_VERSION_FOR_EMPTY_TRANSACTIONS
     if user.tables or user.HasField("queries"):
-        return USER_TABLE_FILTER_VERSION
+        return MIN_VERSION_FOR_USER_TABLE_FILTER
     if user.host or user.HasField("require") or user.HasField("retained"):
         return 6
     if user.HasField("end") or user.expires or user.left_out:
@@ -329,7 +333,7 @@ def get_command_channel(command: Command) -> int:
             return 0
 
 
-def split(data: BytesLike) -> tuple[memoryview, int]:
+def split_entry_data(data: BytesLike) -> tuple[memoryview, int]:
     """Return the encoded protobuf command in a Raft log entry's data, and the offset of the MySQL
     packets that follow the command.
 
@@ -361,7 +365,7 @@ def head_bytes(data: bytes) -> int:
     return LENGTH_PREFIX_BYTES + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
 
 
-def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
+def try_decode_event_batch(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
     """Decode a Raft log entry as a batch of binlog events and its packets, for the fast path that
     applies one small entry.
 
@@ -386,7 +390,7 @@ def decode(data: BytesLike) -> tuple[Command, memoryview]:
     Raises MalformedCommandError if the data is not a command, and UnknownCommandVersionError for a
     command of a later version, which must not be skipped.
     """
-    body, packets_offset = split(data)
+    body, packets_offset = split_entry_data(data)
     command = Command()
     try:
         command.ParseFromString(bytes(body))

@@ -19,8 +19,8 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.pb.record_pb2 import RemovedChannels
 from kingbus.state.accounts import get_user_account_key
-from kingbus.state.changes import Changes
-from kingbus.state.contents import RelayContents, copy_protobuf_message
+from kingbus.state.changes import CommandResult
+from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.records import drop_removed_channels
 from kingbus.state.start_lists import ConfigListItem
 
@@ -28,7 +28,7 @@ CHANNELS_MAX: Final = 32
 """The maximum number of named replication channels. Each channel costs a connection to its source,
 a saved state, and a listening socket on every node.
 """
-CHANNEL_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
+CHANNEL_NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 CHANNEL_NAME_IN_WORDS: Final = (
     "1 to 32 of a to z, 0 to 9, - and _, beginning with a letter or digit"
 )
@@ -41,20 +41,20 @@ for each binlog file contains the names.
 """
 
 
-def apply_server_config(state: RelayContents, server: ServerConfig) -> None:
+def apply_server_config(state: RelayStateData, server: ServerConfig) -> None:
     _record_previous_value(state, server, state.servers.get(server.member_id))
     state.servers[server.member_id] = copy_protobuf_message(server)
 
 
-def apply_member_attributes(state: RelayContents, member: MemberAttributes) -> None:
+def apply_member_attributes(state: RelayStateData, member: MemberAttributes) -> None:
     _record_previous_value(state, member, state.members.get(member.member_id))
     state.members[member.member_id] = copy_protobuf_message(member)
 
 
-def apply_user_changes(state: RelayContents, changes: UserChanges) -> None:
+def apply_user_changes(state: RelayStateData, changes: UserChanges) -> None:
     users = dict(state.users)
     for user in changes.users:
-        if state.is_removed(user.channel):
+        if state.is_channel_removed(user.channel):
             _drop_user(
                 state, users, get_user_account_key(user)
             )  # Drop a user whose replication channel has been removed.
@@ -66,20 +66,20 @@ def apply_user_changes(state: RelayContents, changes: UserChanges) -> None:
     state.users = users
 
 
-def _drop_user(state: RelayContents, users: dict[str, User], key: str) -> None:
+def _drop_user(state: RelayStateData, users: dict[str, User], key: str) -> None:
     if key in users:
         _record_previous_value(state, users[key], users[key])
         del users[key]
 
 
 def _record_previous_value(
-    state: RelayContents, changed: ConfigListItem, before: ConfigListItem | None
+    state: RelayStateData, changed: ConfigListItem, before: ConfigListItem | None
 ) -> None:
     if state.files:
-        state.list_changes.note(state.index, changed, before)
+        state.list_changes.record_previous_value(state.index, changed, before)
 
 
-def apply_channel_creation(state: RelayContents, added: Channel) -> str:
+def apply_channel_creation(state: RelayStateData, added: Channel) -> str:
     if added.name in state.channels:
         return f"channel {added.name} already exists"
     if added.number != state.highest_channel_number + 1 or len(state.channels) >= CHANNELS_MAX:
@@ -87,7 +87,7 @@ def apply_channel_creation(state: RelayContents, added: Channel) -> str:
             f"the new replication channel's number {added.number} is not the next free number, or "
             "there are too many channels"
         )
-    if not CHANNEL_NAME.fullmatch(added.name):
+    if not CHANNEL_NAME_PATTERN.fullmatch(added.name):
         return "the new replication channel's name is invalid"
     removed = state.removed_channels
     if removed is not None:
@@ -99,7 +99,7 @@ def apply_channel_creation(state: RelayContents, added: Channel) -> str:
     return ""
 
 
-def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel) -> str:
+def apply_channel_removal(state: RelayStateData, changes: CommandResult, gone: Channel) -> str:
     """Remove a replication channel and the users that are bound to the channel. Returns "" on
     success, and otherwise the reason why nothing was changed.
 
@@ -131,14 +131,14 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
     return ""
 
 
-def apply_cluster_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
+def apply_cluster_identity(state: RelayStateData, drawn: DrawnIdentity) -> str:
     if state.has_identity:
         return "the cluster's server ids and UUIDs are already fixed"
     state.drawn_identity = drawn.number
     return ""
 
 
-def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
+def apply_cluster_key(state: RelayStateData, key: ClusterKey) -> str:
     stored = state.cluster_key
     if stored is not None and stored.key_id != key.key_id:
         # Accept a new cluster key only after the previous key rotation has finished, because a node
@@ -152,11 +152,11 @@ def apply_cluster_key(state: RelayContents, key: ClusterKey) -> str:
     return ""
 
 
-def apply_peer_tls(state: RelayContents, peer_tls: PeerTls) -> None:
+def apply_peer_tls(state: RelayStateData, peer_tls: PeerTls) -> None:
     state.peer_tls = copy_protobuf_message(peer_tls)
 
 
-def apply_certificate(state: RelayContents, made: ServerCertificate) -> str:
+def apply_certificate(state: RelayStateData, made: ServerCertificate) -> str:
     stored = state.server_certificate
     if made.number != (1 if stored is None else stored.number + 1):
         return (

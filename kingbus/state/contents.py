@@ -10,8 +10,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, make_domain_server_key
-from kingbus.binlog.mariadb_order import mariadb_position_at_end, without
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, MariadbGtidPosition, make_domain_server_key
+from kingbus.binlog.mariadb_order import mariadb_position_at_end, rewind_before_lost_gtids
 from kingbus.binlog.resume import ResumePoint
 from kingbus.pb.command_pb2 import (
     AuditLine,
@@ -32,17 +32,17 @@ from kingbus.pb.command_pb2 import (
 from kingbus.pb.record_pb2 import FileRow, OpenTransaction, RemovedChannels
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.backups import Backup
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.choice import decode_optional_gtid_set
-from kingbus.state.command import COMMAND_VERSION, OUT_OF_ORDER_GTIDS_VERSION
-from kingbus.state.divergence import DifferingSources
+from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
+from kingbus.state.divergence import DivergedSources
 from kingbus.state.packed_sets import CompressedGtidSets
 from kingbus.state.rising_names import MonotonicFileNames
 from kingbus.state.start_lists import ConfigChangeHistory
-from kingbus.state.used_names import EpochFiles, UsedBinlogNames
+from kingbus.state.used_names import SourceFileCreationTimes, UsedBinlogNames
 
 FIRST_EVENT_POSITION: Final = 4  # A binlog file's first event follows its magic number.
-CHECKPOINT_ITEMS_THRESHOLD: Final = 256
+STATE_SAVE_THROTTLE_ITEMS: Final = 256
 """While the relay state holds at most this many file names, users and GTID intervals, it is saved
 for each new binlog file and each change of users. Above this number it is saved proportionally less
 often, because each saved copy contains all those items.
@@ -53,7 +53,7 @@ Beyond that it lists runs of consecutive names, as soon as every member understa
 """
 
 
-class RelayContents:
+class RelayStateData:
     """The replicated state of one replication channel: its binlog files, GTID sets, source and
     configuration. `index` is the last Raft log entry that was applied.
     """
@@ -72,7 +72,7 @@ class RelayContents:
         """The metadata of the stored binlog files, oldest first. To save memory, the files between
         the first and the open file may lack their GTID sets; use `previous_gtids` to get them.
         """
-        self.visible = VisibleEnd()
+        self.visible = ReadableBinlogEnd()
         self.session = 0
         self.next_sequence = 0
         self.epoch = 0
@@ -138,7 +138,7 @@ class RelayContents:
         """Whether the binlog files from before a GTID gap are kept after an operator has accepted
         the gap; see `gaps.py`.
         """
-        self.differing = DifferingSources()
+        self.differing = DivergedSources()
         """The source servers whose transactions conflict with those that the relay has stored. The
         relay does not replicate from these servers until an operator resolves the conflict.
         """
@@ -184,7 +184,7 @@ class RelayContents:
         return (self.source.flavor if self.source is not None else "") or MYSQL
 
     @property
-    def given_up(self) -> GtidSet:
+    def accepted_lost_gtids(self) -> GtidSet:
         """The GTIDs of transactions that the relay stores but that the source does not have, where
         an operator has accepted that the source lost them.
         """
@@ -192,13 +192,13 @@ class RelayContents:
             GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.given_up)
         )
         given_up.update(self.restored_given_up)
-        given_up.update(self.left_out)
+        given_up.update(self.gtids_skipped_by_recovery)
         return given_up
 
     @property
-    def left_out(self) -> GtidSet:
+    def gtids_skipped_by_recovery(self) -> GtidSet:
         """The GTIDs that a point-in-time recovery of the source has skipped. The source counts them
-        as executed without having applied them, and they are part of `given_up`.
+        as executed without having applied them, and they are part of `accepted_lost_gtids`.
         """
         return GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.left_out)
 
@@ -206,20 +206,20 @@ class RelayContents:
     def possibly_skipped_gtids(self) -> GtidSet:
         """The GTIDs that a point-in-time recovery of the source may have skipped.
 
-        Besides `left_out`, these are all GTIDs that a restored archive lists as lost on the source,
-        because an archive does not record the reason.
+        Besides `gtids_skipped_by_recovery`, these are all GTIDs that a restored archive lists as
+        lost on the source, because an archive does not record the reason.
         """
-        return self.left_out.union(self.restored_given_up)
+        return self.gtids_skipped_by_recovery.union(self.restored_given_up)
 
     @property
-    def mariadb_position(self) -> Position:
+    def mariadb_position(self) -> MariadbGtidPosition:
         """The relay's MariaDB GTID position: for each replication domain, the GTID of the last
         complete transaction in binlog order.
         """
         return mariadb_position_at_end(self.executed, self.fallen)
 
     @property
-    def before_start(self) -> GtidSet:
+    def mariadb_gtids_before_last_file(self) -> GtidSet:
         """The GTIDs that a MariaDB source had before the newest file, including those from before
         the relay began.
         """
@@ -228,11 +228,15 @@ class RelayContents:
         )
 
     @property
-    def mariadb_resume_position(self) -> Position:
+    def mariadb_resume_position(self) -> MariadbGtidPosition:
         """The GTID position after which a MariaDB source is asked to continue. It excludes
         transactions that the source has lost, if an operator has accepted the loss.
         """
-        return without(self.mariadb_position, self.executed, self.given_up.subtract(self.left_out))
+        return rewind_before_lost_gtids(
+            self.mariadb_position,
+            self.executed,
+            self.accepted_lost_gtids.subtract(self.gtids_skipped_by_recovery),
+        )
 
     @property
     def highest_channel_number(self) -> int:
@@ -242,7 +246,7 @@ class RelayContents:
         removed = self.removed_channels
         return len(self.channels) if removed is None else removed.last_number
 
-    def is_removed(self, channel: int) -> bool:
+    def is_channel_removed(self, channel: int) -> bool:
         """Return whether the replication channel with this number once existed and has been
         removed.
         """
@@ -267,7 +271,7 @@ class RelayContents:
         return self.visible.position if opened is None else opened.end_position
 
     @property
-    def cut_mark_log_index(self) -> int:
+    def pending_partial_purge_index(self) -> int:
         """The last Raft log entry that a prepared partial purge would drop, or 0 if no such purge
         is prepared. A partial purge removes the beginning of the binlog file that is still being
         received.
@@ -275,7 +279,7 @@ class RelayContents:
         return 0 if self.mark is None else self.mark.index
 
     @property
-    def last_gtid(self) -> str:
+    def last_complete_gtid(self) -> str:
         """The GTID of the last completely received transaction, or "" if there is no such
         transaction or the transaction is anonymous.
         """
@@ -300,7 +304,7 @@ class RelayContents:
         """Return a binlog file's metadata including its GTID sets, which may have been compressed
         to save memory. The sets may be empty if the file has been purged since `row` was looked up.
         """
-        return self.packed_sets.whole(self._current_row(row))
+        return self.packed_sets.restore_row_gtid_sets(self._current_row(row))
 
     def _current_row(self, row: FileRow) -> FileRow:
         """Look up a binlog file's metadata again if `row` lacks its GTID sets, because the sets may
@@ -309,18 +313,20 @@ class RelayContents:
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
     @property
-    def rising_names(self) -> MonotonicFileNames:
+    def monotonic_file_names(self) -> MonotonicFileNames:
         if self._rising_names.used is not self.names_used:
             self._rising_names = MonotonicFileNames(self.names_used)
         return self._rising_names
 
     def find_file_by_name(self, served_name: str) -> FileRow | None:
         """Find a stored binlog file by the name that replicas see, or else by its renumbered name
-        for CDC clients (see `rising_names`).
+        for CDC clients (see `monotonic_file_names`).
 
         Returns None if no stored file has that name.
         """
-        return self.file(self.ordinals.get(served_name) or self.rising_names.ordinal(served_name))
+        return self.file(
+            self.ordinals.get(served_name) or self.monotonic_file_names.ordinal(served_name)
+        )
 
     def get_next_served_file_name(self, file: FileRow, name: str) -> str:
         """Return the name under which replicas will see the binlog file after `file`, for the
@@ -332,9 +338,11 @@ class RelayContents:
         following = self.file(file.ordinal + 1)
         if following is not None and (following.epoch, following.name) == (file.epoch, name):
             return following.served_name
-        return self.free_name(file.epoch, name, after=file.ordinal)
+        return self.choose_unique_file_name(file.epoch, name, after=file.ordinal)
 
-    def free_name(self, epoch: int, name: str, *, after: int, prefixed: bool = False) -> str:
+    def choose_unique_file_name(
+        self, epoch: int, name: str, *, after: int, prefixed: bool = False
+    ) -> str:
         """Choose a unique name under which replicas see the source's binlog file `name`, which
         follows the file with the ordinal `after`.
 
@@ -363,7 +371,7 @@ class RelayContents:
                 high = middle
         return self.files[low - 1] if low else None
 
-    def lowest_version(self, members: Iterable[int]) -> int:
+    def highest_common_format_version(self, members: Iterable[int]) -> int:
         """Return the highest format version of Raft log commands that all of these cluster members
         say they support.
 
@@ -400,14 +408,17 @@ class RelayContents:
             last_transaction=None if last is None else copy_protobuf_message(last),
             dump_position=position if last is None else last.start_position,
             gtid_mode=gtid_mode,
-            may_repeat=not by_position,
+            source_may_skip_transactions=not by_position,
             mariadb_position=self.mariadb_resume_position,
             # Allow MariaDB sequence numbers to go backwards only if all nodes support that. A
             # stored `SourceChoice` needs the same format version, so its presence proves that no
             # older node is left in the cluster.
-            may_fall=self.choice is not None
-            or self.lowest_version(self.members) >= OUT_OF_ORDER_GTIDS_VERSION,
-            held_files=EpochFiles(self.names_used, self.epoch, created),
+            allows_out_of_order_sequences=self.choice is not None
+            or self.highest_common_format_version(self.members)
+            >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS,
+            creation_time_by_stored_file=SourceFileCreationTimes(
+                self.names_used, self.epoch, created
+            ),
         )
 
     @property
@@ -421,9 +432,9 @@ class RelayContents:
     def is_checkpoint_due(self) -> bool:
         names = len(self.names_used.runs) if self.packs_names else self.names_used.count
         listed = names + len(self.users) + self.executed.interval_count
-        return self.index % (1 + listed // CHECKPOINT_ITEMS_THRESHOLD) == 0
+        return self.index % (1 + listed // STATE_SAVE_THROTTLE_ITEMS) == 0
 
-    def skip(self, index: int) -> None:
+    def skip_log_entry(self, index: int) -> None:
         """Advance the applied index past an entry without a command, such as a membership
         change.
         """

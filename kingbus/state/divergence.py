@@ -15,10 +15,10 @@ DIVERGED_SOURCES_MAX: Final = 256
 """The maximum number of sources that can be recorded as having a different history than the relay's
 stored transactions.
 """
-REASON_CHARS_MAX: Final = 1000
+DIVERGENCE_REASON_CHARS_MAX: Final = 1000
 
 
-class DifferingSources:
+class DivergedSources:
     """The source servers whose transactions conflict with those that the relay has stored, with one
     immutable record for each server UUID.
     """
@@ -29,7 +29,7 @@ class DifferingSources:
     def __bool__(self) -> bool:
         return bool(self._records)
 
-    def against(self, source_uuid: str) -> HistoryDiffers | None:
+    def get_divergence(self, source_uuid: str) -> HistoryDiffers | None:
         """Return the record of how this source's history differs from the relay's stored
         transactions, or None if no difference is known.
         """
@@ -59,7 +59,7 @@ class DifferingSources:
             return "already known"
         if len(self._records) >= DIVERGED_SOURCES_MAX:
             return f"{DIVERGED_SOURCES_MAX} sources already differ"
-        if len(record.reason) > REASON_CHARS_MAX:
+        if len(record.reason) > DIVERGENCE_REASON_CHARS_MAX:
             return "the reason given for the source's divergence is too long"
         try:
             if record.lost:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
-from kingbus.state.choice import copy_with_next_number
+from kingbus.state.choice import copy_with_next_revision
 
 FILTERED_REPLICAS_MAX: Final = 1000
 """The maximum number of servers that can be recorded as having replicated only some tables. More
@@ -35,7 +35,7 @@ def record_filtered_replica(
     Returns the next revision of `choice`. If `user` is empty, the replica's record is removed
     instead.
     """
-    found = copy_with_next_number(choice)
+    found = copy_with_next_revision(choice)
     del found.filtered[:]
     found.filtered.extend(each for each in choice.filtered if each.server_uuid != key)
     if user:

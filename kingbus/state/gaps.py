@@ -12,10 +12,10 @@ from typing import Protocol
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.contents import RelayContents
+from kingbus.state.contents import RelayStateData
 
 
-class Files(Protocol):
+class StoredBinlogFiles(Protocol):
     """An object that provides the stored binlog files and the purged GTID set, such as the relay
     state. `purged_before_first_file` takes such an object.
     """
@@ -34,7 +34,7 @@ def missing_before(row: FileRow) -> GtidSet:
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
 
-def purged_before_first_file(state: Files) -> GtidSet:
+def purged_before_first_file(state: StoredBinlogFiles) -> GtidSet:
     """Return the purged GTIDs that precede the oldest stored binlog file. The whole purged set also
     contains transactions that are missing between later files, which are excluded here.
     """
@@ -44,7 +44,7 @@ def purged_before_first_file(state: Files) -> GtidSet:
     return state.purged.intersect(GtidSet.decode(state.previous_gtids(files[0])))
 
 
-def get_gtids_at_end_of_file(state: RelayContents, row: FileRow) -> GtidSet:
+def get_gtids_at_end_of_file(state: RelayStateData, row: FileRow) -> GtidSet:
     """Return the executed GTID set at the end of a stored binlog file, without any gap that follows
     it.
     """

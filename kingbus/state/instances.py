@@ -28,12 +28,12 @@ PRIORITY_MAX: Final = 100
 _STORED_FIELD_NAMES: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
-class IllegalEditError(KingbusError):
+class InvalidInstanceChangeError(KingbusError):
     """The requested change to the recorded instances is not allowed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Instance:
+class DatabaseInstance:
     """One recorded database server. `InstanceEntry` and `RetiredServer` in `pb/command.proto`
     explain the fields.
     """
@@ -58,20 +58,20 @@ class Instance:
     """
 
     @property
-    def doubt(self) -> str:
+    def data_risk_reason(self) -> str:
         """The reason why this server's rows may differ from the source's, or a warning that its
         last restart may have been a crash, or "".
         """
         return self.suspect or (suspects.UNEXAMINED_RESTART_WARNING if self.is_unexamined else "")
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> Self:
+    def from_api_row(cls, row: Mapping[str, Any]) -> Self:
         """Build an instance from a row of `GET /instances`."""
         known = {each.name: row[each.name] for each in fields(cls) if each.name in row}
         return cls(**known | {"suspect": row.get("suspect") or ""})
 
 
-def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Instance]:
+def list_instances(choice: SourceChoice, config: SourceConfig | None) -> list[DatabaseInstance]:
     """List all database servers that the cluster has on record, in the order of preference.
 
     Older kingbus versions stored no such list. So the current source, the configured source
@@ -83,23 +83,28 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     for address in (choice.address, *(config.addresses if config else ()), *lost):
         if address and address not in found:
-            found[address] = Instance(
+            found[address] = DatabaseInstance(
                 address=address,
                 identity=former[address].server_uuid if address in lost else "",
                 role=ROLE_FORMER_SOURCE if address in lost else ROLE_REPLICA,
                 may_promote=address == choice.address or address in former,
             )
     return [
-        _with_server_history(_apply_source_role(each, choice), choice) for each in found.values()
+        _with_server_history(_update_role_for_current_source(each, choice), choice)
+        for each in found.values()
     ]
 
 
-def _instance_from_entry(stored: InstanceEntry) -> Instance:
-    entry = Instance.of({name: getattr(stored, name) for name in _STORED_FIELD_NAMES})
+def _instance_from_entry(stored: InstanceEntry) -> DatabaseInstance:
+    entry = DatabaseInstance.from_api_row(
+        {name: getattr(stored, name) for name in _STORED_FIELD_NAMES}
+    )
     return entry if stored.HasField("priority") else replace(entry, priority=PRIORITY_DEFAULT)
 
 
-def _apply_source_role(entry: Instance, choice: SourceChoice) -> Instance:
+def _update_role_for_current_source(
+    entry: DatabaseInstance, choice: SourceChoice
+) -> DatabaseInstance:
     """Return a database server's entry with the role `source` if the server is the current
     replication source. A server that had that role and is no longer the source becomes a former
     source or a replica.
@@ -118,7 +123,7 @@ def _apply_source_role(entry: Instance, choice: SourceChoice) -> Instance:
     return entry
 
 
-def _with_server_history(entry: Instance, choice: SourceChoice) -> Instance:
+def _with_server_history(entry: DatabaseInstance, choice: SourceChoice) -> DatabaseInstance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
     record = suspects.find_server_record(choice, entry.identity, entry.address)
@@ -132,7 +137,7 @@ def _with_server_history(entry: Instance, choice: SourceChoice) -> Instance:
     )
 
 
-def _with_identity(entry: Instance, identity: str) -> Instance:
+def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
     """Return a server's record with this identity (its UUID). If the record was about another
     server, what was observed about that server is reset.
     """
@@ -175,35 +180,37 @@ def in_maintenance(choice: SourceChoice, now: float) -> bool:
 # the `SourceChoice` record, and then proposes that copy through Raft.
 
 
-def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
+def record_roles_after_source_change(before: SourceChoice, choice: SourceChoice) -> None:
     """Store the roles of the old and the new source in `choice`, if that record names another
     source than `before` did.
     """
     if any(old.server_uuid == before.server_uuid for old in choice.retired):
         for each in (before, choice):
-            for entry in instances_of(each, None):
+            for entry in list_instances(each, None):
                 if entry.role == ROLE_SOURCE:
-                    _store(choice, _apply_source_role(entry, choice))
+                    _store_instance(choice, _update_role_for_current_source(entry, choice))
 
 
-def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> None:
+def edit(choice: SourceChoice, entry: DatabaseInstance, changes: Mapping[str, Any]) -> None:
     """Change fields of a recorded database server and store the result in `choice`. Raises
-    IllegalEditError.
+    InvalidInstanceChangeError.
 
     A change of role from `seeding` to `replica` means that the server has a fresh copy of the data,
     so any doubt about its rows is cleared.
     """
     role, identity = changes.get("role"), changes.get("identity", entry.identity)
     if role and (entry.address == choice.address or (identity and identity == choice.server_uuid)):
-        raise IllegalEditError(
+        raise InvalidInstanceChangeError(
             f"the role of {entry.address} cannot be changed: that server is the source, or has "
             "the source's server UUID"
         )
     if not role and entry.identity not in {"", identity}:
-        raise IllegalEditError(f"{entry.address} is recorded as {entry.identity}, not {identity}")
+        raise InvalidInstanceChangeError(
+            f"{entry.address} is recorded as {entry.identity}, not {identity}"
+        )
     is_new = all(each.address != entry.address for each in choice.instances)
     if is_new and len(choice.instances) >= INSTANCES_MAX:
-        raise IllegalEditError(
+        raise InvalidInstanceChangeError(
             f"the limit of {INSTANCES_MAX} recorded database servers is reached",
             hint="kingbus instance list",
         )
@@ -213,8 +220,8 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
             entry = replace(entry, started=0)
         entry = replace(entry, is_wiped=False, held="")
     if (entry.role, role) == (ROLE_SEEDING, ROLE_REPLICA):
-        suspects.forget(choice, identity)
-    _store(choice, replace(_with_identity(entry, identity), **changes))
+        suspects.reset_reseeded_server_record(choice, identity)
+    _store_instance(choice, replace(_with_identity(entry, identity), **changes))
 
 
 def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
@@ -224,7 +231,9 @@ def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
     for entry in choice.instances:
         is_marked = suspects.find_server_record(choice, entry.identity).suspect
         if entry.is_wiped and entry.identity and not is_marked:
-            suspects.mark(choice, entry.identity, suspects.WIPED_SERVER_REASON, entry.address)
+            suspects.mark_server_suspect(
+                choice, entry.identity, suspects.WIPED_SERVER_REASON, entry.address
+            )
 
 
 def remove(choice: SourceChoice, address: str) -> None:
@@ -239,7 +248,7 @@ def remove(choice: SourceChoice, address: str) -> None:
             old.awaits_rejoin = False
 
 
-def note_rejoined(choice: SourceChoice, identity: str) -> None:
+def record_former_source_rejoined(choice: SourceChoice, identity: str) -> None:
     """Record that a former source has been attached as a replica. Only existing entries of the
     server list are changed, so nodes of older versions can store the result too.
     """
@@ -270,7 +279,7 @@ def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
             old.awaits_rejoin = False
 
 
-def _store(choice: SourceChoice, entry: Instance) -> None:
+def _store_instance(choice: SourceChoice, entry: DatabaseInstance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
     wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED_FIELD_NAMES})
     if entry.priority == PRIORITY_DEFAULT:

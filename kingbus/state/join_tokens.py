@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kingbus.pb.command_pb2 import JoinToken
 
 if TYPE_CHECKING:
-    from kingbus.state.contents import RelayContents
+    from kingbus.state.contents import RelayStateData
 
 TOKENS_MAX: Final = 64
 """The maximum number of stored join tokens, which equals the maximum number of members. Every
@@ -22,7 +22,7 @@ or has expired.
 """
 
 
-def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
+def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
     """Store a token that lets a new node join the cluster, or record that such a token was used or
     revoked. Returns "" on success, and otherwise the reason why nothing was changed.
     """
@@ -52,7 +52,7 @@ def apply_join_token(state: "RelayContents", token: JoinToken) -> str:
     return ""
 
 
-def describe_join_token_limit(state: "RelayContents", token: JoinToken) -> str:
+def describe_join_token_limit(state: "RelayStateData", token: JoinToken) -> str:
     """Return the limit that storing this join token would exceed, as a message, or ""."""
     others = [each for each in state.join_tokens.values() if each.id != token.id]
     if sum(not _is_used_or_expired(each, token.created) for each in others) >= TOKENS_MAX:

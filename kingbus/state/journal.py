@@ -6,7 +6,7 @@ from kingbus.pb.command_pb2 import JournalLines
 from kingbus.state.last_lines import LineSizeLimits, append_within_limits, has_oversized_line
 
 if TYPE_CHECKING:
-    from kingbus.state.contents import RelayContents
+    from kingbus.state.contents import RelayStateData
 
 JOURNAL_LINES_MAX: Final = 1000
 JOURNAL_SIZE_LIMITS: Final = LineSizeLimits(
@@ -14,7 +14,7 @@ JOURNAL_SIZE_LIMITS: Final = LineSizeLimits(
 )
 
 
-def apply_journal(state: "RelayContents", added: JournalLines) -> str:
+def append_journal_lines(state: "RelayStateData", added: JournalLines) -> str:
     """Append lines to the cluster's event journal, and drop the oldest lines that exceed the
     journal's size limits.
 

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from kingbus.pb.command_pb2 import AuditLine, JournalLine
 
-L = TypeVar("L", AuditLine, JournalLine)
+LogLineT = TypeVar("LogLineT", AuditLine, JournalLine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,14 +25,14 @@ class LineSizeLimits:
     bytes_max: int
 
 
-def has_oversized_line(lines: Iterable[L], limits: LineSizeLimits) -> bool:
+def has_oversized_line(lines: Iterable[LogLineT], limits: LineSizeLimits) -> bool:
     """Return whether any line is longer than `limits.line_bytes_max`."""
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
 def append_within_limits(
-    held: Sequence[L], added: Iterable[L], index: int, limits: LineSizeLimits
-) -> Sequence[L]:
+    held: Sequence[LogLineT], added: Iterable[LogLineT], index: int, limits: LineSizeLimits
+) -> Sequence[LogLineT]:
     """Append the audit or journal lines `added` to the existing lines `held`, and return the newest
     lines that fit `limits`. Each added line is stamped with the Raft log index `index`.
     """
@@ -52,7 +52,7 @@ def append_within_limits(
     return tuple(lines[len(lines) - count :])
 
 
-def until(lines: Iterable[L], index: int) -> list[L]:
+def select_lines_up_to_index(lines: Iterable[LogLineT], index: int) -> list[LogLineT]:
     """Return the audit or journal lines that were added by Raft log entries up to and including
     entry `index`.
     """

@@ -32,7 +32,7 @@ class CompressedGtidSets:
         self._sets: dict[int, tuple[bytes, bytes | None]] = {}
         self._digests: dict[int, bytes] = {}
 
-    def pack(self, row: FileRow) -> FileRow:
+    def compress_row_gtid_sets(self, row: FileRow) -> FileRow:
         """Move the large GTID sets out of a binlog file's metadata into compressed storage, and
         return a copy of the metadata without the sets.
 
@@ -56,7 +56,7 @@ class CompressedGtidSets:
         # memory.
         return FileRow.FromString(bare.SerializeToString())
 
-    def whole(self, row: FileRow) -> FileRow:
+    def restore_row_gtid_sets(self, row: FileRow) -> FileRow:
         """Return a copy of a binlog file's metadata with its compressed GTID sets put back, or
         `row` itself if the sets were never removed.
         """
@@ -81,14 +81,14 @@ class CompressedGtidSets:
             return row.previous_gtids
         return zstd.decompress(packed[0])
 
-    def digest(self, row: FileRow) -> bytes:
+    def get_file_row_hash(self, row: FileRow) -> bytes:
         """Return the SHA-256 hash of a closed binlog file's metadata, including its GTID sets. The
         hash is cached.
         """
         known = self._digests.get(row.ordinal)
         if known is None:
             known = self._digests[row.ordinal] = sha256(
-                serialize_file_row(self.whole(row))
+                serialize_file_row(self.restore_row_gtid_sets(row))
             ).digest()
         return known
 

@@ -43,7 +43,7 @@ def get_last_failover_time(choice: SourceChoice) -> int:
     return last.time if last.by_guard and last.state == PROMOTION_DONE else last.failed_over_at
 
 
-def cool_down_text(seconds: float) -> str:
+def format_cool_down_message(seconds: float) -> str:
     """Format the message with which the failover guard (`kingbus guard`) reports that it is pausing
     after a failover.
 
@@ -55,12 +55,12 @@ def cool_down_text(seconds: float) -> str:
 
 def parse_cool_down(obstacle: str) -> int | None:
     """Extract the seconds from the message with which automatic failover reports its cool-down (see
-    `cool_down_text`).
+    `format_cool_down_message`).
 
     Returns None for any other text.
     """
     found = re.search(r"[0-9]{1,10}", obstacle)
-    return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None
+    return int(found[0]) if found and obstacle == format_cool_down_message(int(found[0])) else None
 
 
 def is_transition_allowed(state: str, wanted: str) -> bool:

@@ -10,15 +10,15 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.changes import Changes
-from kingbus.state.contents import RelayContents, copy_protobuf_message, may_contain_duplicates
-from kingbus.state.records import CHANNELS_VERSION, build_state_record
+from kingbus.state.changes import CommandResult
+from kingbus.state.contents import RelayStateData, copy_protobuf_message, may_contain_duplicates
+from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS, build_state_record
 
 # This limit is generous, because a real FORMAT_DESCRIPTION event has only a few hundred bytes.
 FORMAT_DESCRIPTION_BYTES_MAX: Final = 64 << 10
 
 
-def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
+def apply_purge(state: RelayStateData, changes: CommandResult, purge: Purge) -> str:
     """Drop the oldest closed binlog files or, if the command asks for it, the beginning of the open
     file.
     """
@@ -42,7 +42,7 @@ def apply_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
     return ""
 
 
-def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Purge) -> str:
+def _apply_partial_file_purge(state: RelayStateData, changes: CommandResult, purge: Purge) -> str:
     """Purge the beginning of the binlog file that is still being received or, if `purge.mark` is
     set, only save the current position for such a purge later.
 
@@ -73,7 +73,7 @@ def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Pur
         return "no events of the current binlog file are stored, so nothing can be purged"
     # This also runs if no events of the binlog file are left. The purge then only advances the
     # file's first Raft log index, so that older Raft log entries can be deleted.
-    cut = _build_state_after_cut(state, purge.description)
+    cut = _build_state_after_partial_purge(state, purge.description)
     if purge.mark:
         state.mark = cut
     else:
@@ -81,14 +81,14 @@ def _apply_partial_file_purge(state: RelayContents, changes: Changes, purge: Pur
     return ""
 
 
-def _build_state_after_cut(state: RelayContents, description: bytes) -> StateRecord:
+def _build_state_after_partial_purge(state: RelayStateData, description: bytes) -> StateRecord:
     """Return the relay state as it would be if the open binlog file were purged up to its last
     complete transaction.
 
     The caller stores the result as the state at the file's start.
     """
     record = build_state_record(state)
-    record.version = max(record.version, CHANNELS_VERSION)
+    record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
     record.ClearField("mark")
     record.ClearField("list_changes")
     row = record.file
@@ -103,11 +103,11 @@ def _build_state_after_cut(state: RelayContents, description: bytes) -> StateRec
     return record
 
 
-def _purge_open_file_up_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
+def _purge_open_file_up_to(state: RelayStateData, changes: CommandResult, cut: StateRecord) -> None:
     row = state.files[-1]
     assert row.ordinal == cut.file.ordinal, "a mark is forgotten with its file"
     changes.deleted_files = [each.ordinal for each in state.files[:-1]]
-    changes.deleted_batches = range(state.files[0].first_index, cut.index + 1)
+    changes.deleted_batch_indexes = range(state.files[0].first_index, cut.index + 1)
     state.forget_files(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
@@ -119,25 +119,27 @@ def _purge_open_file_up_to(state: RelayContents, changes: Changes, cut: StateRec
     row.previous_gtids, row.fallen = cut.file.previous_gtids, cut.file.fallen
     if state.visible.index <= cut.index:
         state.visible = replace(state.visible, index=cut.index, packets=0)
-        changes.visible_moved = True
+        changes.has_readable_end_moved = True
         if state.open_transaction is None:
             row.last_index = cut.index
     changes.start = row.ordinal, copy_protobuf_message(cut)
-    state.list_changes.forget(cut.index + 1)
+    state.list_changes.drop_changes_before_index(cut.index + 1)
     state.mark = None
 
 
-def drop_oldest_binlog_files(state: RelayContents, changes: Changes, count: int) -> None:
+def drop_oldest_binlog_files(state: RelayStateData, changes: CommandResult, count: int) -> None:
     """Drop the `count` oldest binlog files, which must not include the open file.
 
     `gtid_purged` gains the previous GTIDs of the first remaining file, and keeps any later gaps.
     """
     changes.deleted_files = [row.ordinal for row in state.files[:count]]
-    changes.deleted_batches = range(state.files[0].first_index, state.files[count].first_index)
+    changes.deleted_batch_indexes = range(
+        state.files[0].first_index, state.files[count].first_index
+    )
     state.forget_files(state.files[:count])
     del state.files[:count]
-    state.files[0] = state.packed_sets.whole(state.files[0])
+    state.files[0] = state.packed_sets.restore_row_gtid_sets(state.files[0])
     state.packed_sets.forget(state.files[0].ordinal)
     state.first_file = state.files[0].ordinal
-    state.list_changes.forget(state.files[0].first_index)
+    state.list_changes.drop_changes_before_index(state.files[0].first_index)
     state.purged = state.purged.union(GtidSet.decode(state.files[0].previous_gtids))

@@ -22,48 +22,48 @@ from kingbus.pb.command_pb2 import (
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.accounts import get_user_account_key
-from kingbus.state.audit import AUDIT_VERSION
+from kingbus.state.audit import MIN_VERSION_FOR_AUDIT_LOG
 from kingbus.state.backups import Backup
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.command import (
-    CLUSTER_IDENTITY_VERSION,
-    FILE_NAME_RANGES_VERSION,
-    GAP_KEEPS_FILES_VERSION,
-    OUT_OF_ORDER_GTIDS_VERSION,
-    SOURCE_CHOICE_VERSION,
+    MIN_VERSION_FOR_CLUSTER_IDENTITY,
+    MIN_VERSION_FOR_FILE_NAME_RANGES,
+    MIN_VERSION_FOR_FILES_BEFORE_GAP,
+    MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS,
+    MIN_VERSION_FOR_SOURCE_RECORD,
     min_version_for_journal,
     min_version_for_source_choice,
     min_version_for_user,
     version_needed,
 )
-from kingbus.state.contents import RelayContents, copy_protobuf_message
-from kingbus.state.divergence import DifferingSources
+from kingbus.state.contents import RelayStateData, copy_protobuf_message
+from kingbus.state.divergence import DivergedSources
 from kingbus.state.packed_sets import serialize_file_row
 from kingbus.state.start_lists import ConfigChangeHistory, strip_configuration_lists
-from kingbus.state.used_names import NameRun, UsedBinlogNames
+from kingbus.state.used_names import BinlogNameRange, UsedBinlogNames
 
 STATE_VERSION: Final = 16
 """The highest format version of a saved relay state that this program can read. Each state is saved
 with the lowest version that can express its content, so that older programs can read the state
 whenever possible.
 """
-CHANNELS_VERSION: Final = 3
+MIN_VERSION_FOR_NAMED_CHANNELS: Final = 3
 """The lowest format version of a saved relay state that can describe named replication channels, or
 a binlog file whose beginning is purged or about to be purged.
 """
-BACKUPS_VERSION: Final = 5
+MIN_VERSION_FOR_BACKUPS: Final = 5
 """The lowest format version of a saved relay state that can list registered database backups."""
-JOIN_TOKENS_VERSION: Final = 6
+MIN_VERSION_FOR_JOIN_TOKENS: Final = 6
 """The lowest format version of a saved relay state that can hold the tokens with which new nodes
 join the cluster.
 """
-REMOVED_CHANNELS_VERSION: Final = 8
+MIN_VERSION_FOR_REMOVED_CHANNELS: Final = 8
 """The lowest format version of a saved relay state that can record removed replication channels."""
-RECEIVE_TIMES_VERSION: Final = 4
+MIN_VERSION_FOR_RECEIVE_TIMES: Final = 4
 """The lowest format version of a saved relay state that can record when each binlog file was
 received.
 """
-DIGEST_BY_FILE_VERSION: Final = 4
+MIN_VERSION_FOR_PER_FILE_HASHES: Final = 4
 """Nodes compare their relay states by a hash. Once all nodes support this format version, that hash
 is built from one cached hash for each closed binlog file. Until then all nodes hash the metadata of
 every file each time, as older versions do, so that the results match.
@@ -76,16 +76,16 @@ class UnknownStateVersionError(KingbusError):
     hint = "Run the version that wrote it, or a later one."
 
 
-def build_state_record(state: RelayContents) -> StateRecord:
+def build_state_record(state: RelayStateData) -> StateRecord:
     """Convert the relay state to the protobuf message in which the state is saved. Closed binlog
     files are left out, because their metadata is stored in separate RocksDB rows.
     """
     is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
     record = _build_file_start_record(state)
     if is_cut:
-        record.version = max(record.version, CHANNELS_VERSION)
+        record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
     if state.files and state.files[-1].last_received:
-        record.version = max(record.version, RECEIVE_TIMES_VERSION)
+        record.version = max(record.version, MIN_VERSION_FOR_RECEIVE_TIMES)
     record.executed = state.executed.encode()
     record.purged = state.purged.encode()
     record.visible_index = state.visible.index
@@ -103,7 +103,7 @@ def build_state_record(state: RelayContents) -> StateRecord:
     return record
 
 
-def _add_file_names_to_record(record: StateRecord, state: RelayContents, *, before: int) -> None:
+def _add_file_names_to_record(record: StateRecord, state: RelayStateData, *, before: int) -> None:
     """Add to a saved relay state the names of all binlog files before the file with the sequence
     number `before`.
 
@@ -112,7 +112,7 @@ def _add_file_names_to_record(record: StateRecord, state: RelayContents, *, befo
     """
     runs = state.names_used.list_name_ranges_before(before)
     if state.packs_names:
-        record.version = max(record.version, FILE_NAME_RANGES_VERSION)
+        record.version = max(record.version, MIN_VERSION_FOR_FILE_NAME_RANGES)
         for run in runs:
             record.name_runs.add(first=run.first, length=run.length, epoch=run.epoch)
         return
@@ -123,13 +123,13 @@ def _add_file_names_to_record(record: StateRecord, state: RelayContents, *, befo
 
 def _used_names_from_record(record: StateRecord) -> UsedBinlogNames:
     if record.name_runs:
-        runs = (NameRun(run.first, run.length, run.epoch) for run in record.name_runs)
+        runs = (BinlogNameRange(run.first, run.length, run.epoch) for run in record.name_runs)
         return UsedBinlogNames.from_runs(runs)
     epochs = record.name_epochs or [0] * len(record.names_used)
     return UsedBinlogNames(zip(record.names_used, epochs, strict=True))
 
 
-def _build_file_start_record(state: RelayContents) -> StateRecord:
+def _build_file_start_record(state: RelayStateData) -> StateRecord:
     """Build the part of the relay state that is saved at the start of each binlog file. The part
     has no GTID sets and no list of files.
     """
@@ -140,7 +140,7 @@ def _build_file_start_record(state: RelayContents) -> StateRecord:
         session=state.session,
         next_sequence=state.next_sequence,
         epoch=state.epoch,
-        source=_source_to_store(state),
+        source=_build_source_session_record(state),
         source_config=state.source_config,
         choice=state.choice,
         servers=[state.servers[key] for key in sorted(state.servers)],
@@ -167,11 +167,11 @@ def _build_file_start_record(state: RelayContents) -> StateRecord:
     )
 
 
-def _encode_backup_records(state: RelayContents) -> list[BackupNote]:
-    return [state.backups[name].note(name) for name in sorted(state.backups)]
+def _encode_backup_records(state: RelayStateData) -> list[BackupNote]:
+    return [state.backups[name].to_protobuf(name) for name in sorted(state.backups)]
 
 
-def _source_to_store(state: RelayContents) -> ReceiverSession | None:
+def _build_source_session_record(state: RelayStateData) -> ReceiverSession | None:
     """Return the record of the last connection to the source, in the form in which the record is
     saved.
 
@@ -185,7 +185,7 @@ def _source_to_store(state: RelayContents) -> ReceiverSession | None:
     return stored
 
 
-def _version_needed(state: RelayContents) -> int:
+def _version_needed(state: RelayStateData) -> int:
     """Return the lowest format version in which the relay state can be saved. Binlog files and a
     prepared partial purge are not considered; `build_state_record` raises the version for those.
     """
@@ -204,23 +204,23 @@ def _version_needed(state: RelayContents) -> int:
     if state.choice is not None:
         needed.append(min_version_for_source_choice(state.choice))
     if state.restored_given_up:
-        needed.append(SOURCE_CHOICE_VERSION)
+        needed.append(MIN_VERSION_FOR_SOURCE_RECORD)
     if state.packs_names:
-        needed.append(FILE_NAME_RANGES_VERSION)
+        needed.append(MIN_VERSION_FOR_FILE_NAME_RANGES)
     if state.fallen:
-        needed.append(OUT_OF_ORDER_GTIDS_VERSION)
+        needed.append(MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS)
     if state.drawn_identity:
-        needed.append(CLUSTER_IDENTITY_VERSION)
+        needed.append(MIN_VERSION_FOR_CLUSTER_IDENTITY)
     if state.backups:
-        needed.append(BACKUPS_VERSION)
+        needed.append(MIN_VERSION_FOR_BACKUPS)
     if state.join_tokens:
-        needed.append(JOIN_TOKENS_VERSION)
+        needed.append(MIN_VERSION_FOR_JOIN_TOKENS)
     if state.channel or state.channels:
-        needed.append(CHANNELS_VERSION)
+        needed.append(MIN_VERSION_FOR_NAMED_CHANNELS)
     if state.removed_channels is not None:
-        needed.append(REMOVED_CHANNELS_VERSION)
+        needed.append(MIN_VERSION_FOR_REMOVED_CHANNELS)
     if state.accepted_gap:
-        needed.append(GAP_KEEPS_FILES_VERSION if state.gap_keeps_files else 2)
+        needed.append(MIN_VERSION_FOR_FILES_BEFORE_GAP if state.gap_keeps_files else 2)
     return max(needed)
 
 
@@ -231,13 +231,13 @@ def add_audit_and_journal_lines(
     record.audit.extend(audit)
     record.journal.extend(journal)
     if record.audit:
-        record.version = max(record.version, AUDIT_VERSION)
+        record.version = max(record.version, MIN_VERSION_FOR_AUDIT_LOG)
     if record.journal:
         record.version = max(record.version, min_version_for_journal(record.journal))
     return record
 
 
-def build_next_file_start(state: RelayContents, index: int) -> tuple[int, StateRecord]:
+def build_next_file_start(state: RelayStateData, index: int) -> tuple[int, StateRecord]:
     """Capture the relay state just before a new binlog file begins, and return the file's sequence
     number with that state.
 
@@ -250,11 +250,11 @@ def build_next_file_start(state: RelayContents, index: int) -> tuple[int, StateR
     record.index = index
     record.first_file = state.names_used.count + 1
     strip_configuration_lists(record)
-    state.list_changes.begin_file()
+    state.list_changes.on_new_binlog_file()
     return record.first_file, record
 
 
-def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
+def rebuild_state_at_oldest_file(state: RelayStateData, start: StateRecord) -> StateRecord:
     """Rebuild the complete relay state as it was just before the oldest stored binlog file began.
 
     `start` is the abridged state that was saved at that moment. The result has no earlier files,
@@ -272,7 +272,7 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         # The beginning of the oldest binlog file was purged. The state that such a partial purge
         # saves is already complete, so nothing needs to be added.
         return whole
-    state.list_changes.put_back(
+    state.list_changes.restore_configuration_lists(
         whole,
         users=state.users,
         servers=state.servers,
@@ -284,7 +284,7 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
     return whole
 
 
-def drop_removed_channels(start: StateRecord, state: RelayContents) -> None:
+def drop_removed_channels(start: StateRecord, state: RelayStateData) -> None:
     """Remove from the earlier saved state `start` all replication channels that have since been
     removed. A node cannot rebuild such a channel, because the Raft log keeps only some of the
     channel's entries.
@@ -299,12 +299,14 @@ def drop_removed_channels(start: StateRecord, state: RelayContents) -> None:
     # Raise the format version of the saved state. If the state's lists of users, servers, members
     # and backups were stripped to save space, the real version is kept in `whole_version`.
     if start.whole_version:
-        start.whole_version = max(start.whole_version, REMOVED_CHANNELS_VERSION)
+        start.whole_version = max(start.whole_version, MIN_VERSION_FOR_REMOVED_CHANNELS)
     else:
-        start.version = max(start.version, REMOVED_CHANNELS_VERSION)
+        start.version = max(start.version, MIN_VERSION_FOR_REMOVED_CHANNELS)
 
 
-def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow]) -> None:
+def load_state_from_record(
+    state: RelayStateData, record: StateRecord, files: Iterable[FileRow]
+) -> None:
     """Fill an empty relay state from a saved record and the stored metadata of its binlog files;
     see `RelayState.from_record`.
     """
@@ -339,7 +341,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
         state.removed_channels = copy_protobuf_message(record.removed_channels)
     state.audit = tuple(map(copy_protobuf_message, record.audit))
     state.journal = tuple(map(copy_protobuf_message, record.journal))
-    state.backups = {note.name: Backup.of(note) for note in record.backups}
+    state.backups = {note.name: Backup.from_protobuf(note) for note in record.backups}
     state.join_tokens = {token.id: copy_protobuf_message(token) for token in record.join_tokens}
     state.source_uuids = list(record.source_uuids)
     state.last_event_time = record.last_event_time
@@ -349,7 +351,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     if record.restored_given_up:
         state.restored_given_up = GtidSet.decode(record.restored_given_up)
     if state.source is not None:
-        state.differing = DifferingSources(state.source.differing)
+        state.differing = DivergedSources(state.source.differing)
         state.source.ClearField("differing")
     state.list_changes = ConfigChangeHistory(record.list_changes)
     state.ends_in_event = record.ends_in_event
@@ -370,20 +372,20 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.check()
 
 
-def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[FileRow]) -> None:
+def _restore_files(state: RelayStateData, record: StateRecord, files: Iterable[FileRow]) -> None:
     last = record.file.ordinal
     kept = [copy_protobuf_message(row) for row in files if record.first_file <= row.ordinal < last]
     kept.sort(key=lambda row: row.ordinal)
     state.files = [
         *kept[:1],
-        *map(state.packed_sets.pack, kept[1:]),
+        *map(state.packed_sets.compress_row_gtid_sets, kept[1:]),
         copy_protobuf_message(record.file),
     ]
     assert [row.ordinal for row in state.files] == list(range(record.first_file, last + 1)), (
         "the file index has a row for every file of the relay state"
     )
     state.ordinals = {row.served_name: row.ordinal for row in state.files}
-    state.visible = VisibleEnd(
+    state.visible = ReadableBinlogEnd(
         index=record.visible_index,
         packets=record.visible_packets,
         file=last,
@@ -393,7 +395,7 @@ def _restore_files(state: RelayContents, record: StateRecord, files: Iterable[Fi
     )
 
 
-def hash_relay_state(state: RelayContents) -> str:
+def hash_relay_state(state: RelayStateData) -> str:
     """Hash the relay state. All nodes must get the same hash at the same log index."""
     record = build_state_record(state)
     # Leave the history of configuration changes out of the hash, because nodes may record these
@@ -401,10 +403,10 @@ def hash_relay_state(state: RelayContents) -> str:
     record.ClearField("list_changes")
     whole = sha256(record.SerializeToString(deterministic=True))
     versions = [each.command_version for each in state.members.values()]
-    is_by_file = min(versions, default=0) >= DIGEST_BY_FILE_VERSION
+    is_by_file = min(versions, default=0) >= MIN_VERSION_FOR_PER_FILE_HASHES
     for row in state.files[:-1]:
         whole.update(
-            state.packed_sets.digest(row)
+            state.packed_sets.get_file_row_hash(row)
             if is_by_file
             else serialize_file_row(state.get_row_with_gtid_sets(row))
         )

@@ -11,14 +11,14 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import ReplicaRetentionNeed
 
 
-def recoveries(users: Mapping[str, User]) -> Iterator[User]:
+def iter_recovery_users(users: Mapping[str, User]) -> Iterator[User]:
     """Yield the special users through which point-in-time recoveries read the binlog up to a stop
     position, ordered by name.
     """
     return (users[name] for name in sorted(users) if users[name].HasField("end"))
 
 
-def list_recovery_retention_needs(
+def iter_files_needed_by_recoveries(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
 ) -> Iterator[ReplicaRetentionNeed]:
     """Yield, for each point-in-time recovery of this replication channel, a request to keep all
@@ -27,7 +27,7 @@ def list_recovery_retention_needs(
     All files are needed, because the position at which the restored server begins is unknown until
     it connects.
     """
-    for user in recoveries(users):
+    for user in iter_recovery_users(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:
             yield ReplicaRetentionNeed(
                 replica=user.name,

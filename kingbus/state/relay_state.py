@@ -29,11 +29,11 @@ from collections.abc import Iterable
 from kingbus.pb.command_pb2 import Command
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.audit import apply_audit
-from kingbus.state.backup_notes import apply_backup_note
+from kingbus.state.audit import append_audit_lines
+from kingbus.state.backup_notes import apply_backup_registration
 from kingbus.state.batches import apply_batch, apply_source_skip
-from kingbus.state.changes import ALREADY_APPLIED, Changes
-from kingbus.state.command import GAP_KEEPS_FILES_VERSION
+from kingbus.state.changes import ALREADY_APPLIED, CommandResult
+from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
 from kingbus.state.configuration import (
     apply_certificate,
     apply_channel_creation,
@@ -45,34 +45,34 @@ from kingbus.state.configuration import (
     apply_server_config,
     apply_user_changes,
 )
-from kingbus.state.contents import RelayContents
+from kingbus.state.contents import RelayStateData
 from kingbus.state.join_tokens import apply_join_token
-from kingbus.state.journal import apply_journal
-from kingbus.state.last_lines import until
+from kingbus.state.journal import append_journal_lines
+from kingbus.state.last_lines import select_lines_up_to_index
 from kingbus.state.purges import apply_purge
 from kingbus.state.records import (
     add_audit_and_journal_lines,
-    at_start,
     build_state_record,
     hash_relay_state,
-    restore,
+    load_state_from_record,
+    rebuild_state_at_oldest_file,
 )
 from kingbus.state.sessions import (
     apply_accept_gap,
-    apply_history_differs,
     apply_receiver_session,
     apply_source_choice,
     apply_source_config,
+    apply_source_divergence,
     apply_source_settings,
 )
 
 
-class RelayState(RelayContents):
+class RelayState(RelayStateData):
     """The replicated state of one replication channel (binlog files, GTID sets, source and
     configuration), which every node changes identically by applying Raft log commands.
     """
 
-    def apply(self, index: int, command: Command, *, packet_bytes: int = 0) -> Changes:
+    def apply(self, index: int, command: Command, *, packet_bytes: int = 0) -> CommandResult:
         """Apply the command of Raft log entry `index` to this relay state, and return the database
         changes that the caller must write.
 
@@ -80,7 +80,7 @@ class RelayState(RelayContents):
         invalid command never raises an exception: the result says whether the command was accepted,
         and why not. Applying the same index a second time changes nothing.
         """
-        changes = Changes(index=index)
+        changes = CommandResult(index=index)
         if index <= self.index:
             changes.reason = ALREADY_APPLIED
             return changes
@@ -116,7 +116,7 @@ class RelayState(RelayContents):
             case "accept_gap":
                 reason = apply_accept_gap(self, changes, command.accept_gap)
             case "history_differs":
-                reason = apply_history_differs(self, changes, command.history_differs)
+                reason = apply_source_divergence(self, changes, command.history_differs)
             case "channel" if not self.channel:
                 reason = apply_channel_creation(self, command.channel)
             case "channel_removal" if not self.channel:
@@ -131,18 +131,18 @@ class RelayState(RelayContents):
                 apply_peer_tls(self, command.peer_tls)
                 reason = ""
             case "audit" if not self.channel:
-                reason = apply_audit(self, command.audit)
+                reason = append_audit_lines(self, command.audit)
             case "journal" if not self.channel:
-                reason = apply_journal(self, command.journal)
+                reason = append_journal_lines(self, command.journal)
             case "backup_note" if not self.channel:
-                reason = apply_backup_note(self, command.backup_note)
+                reason = apply_backup_registration(self, command.backup_note)
             case "join_token" if not self.channel:
                 reason = apply_join_token(self, command.join_token)
             case kind:
                 reason = f"a command of kind {kind}"
         changes.reason = reason
-        changes.accepted = not reason
-        if changes.accepted:
+        changes.is_accepted = not reason
+        if changes.is_accepted:
             match command.WhichOneof("kind"):
                 case "event_batch":
                     # For a batch of binlog events, `apply_batch` has already decided whether the
@@ -161,7 +161,7 @@ class RelayState(RelayContents):
         """
         record = build_state_record(self)
         if any(row.missing_before for row in self.files):
-            record.version = max(record.version, GAP_KEEPS_FILES_VERSION)
+            record.version = max(record.version, MIN_VERSION_FOR_FILES_BEFORE_GAP)
         return add_audit_and_journal_lines(record, self.audit, self.journal)
 
     @classmethod
@@ -172,18 +172,23 @@ class RelayState(RelayContents):
         or had been purged by then, are ignored. Raises UnknownStateVersionError.
         """
         state = cls(channel=record.channel)
-        restore(state, record, files)
+        load_state_from_record(state, record, files)
         return state
 
-    def at_start(self, start: StateRecord) -> StateRecord:
+    def rebuild_state_at_oldest_file(self, start: StateRecord) -> StateRecord:
         """Rebuild the complete relay state as it was just before the oldest stored binlog file
         began, including the audit and journal lines of that time.
 
         `start` is the abridged state that was saved at that moment. The result has no earlier
         files, and all GTIDs executed until then count as purged.
         """
-        audit, journal = until(self.audit, start.index), until(self.journal, start.index)
-        return add_audit_and_journal_lines(at_start(self, start), audit, journal)
+        audit, journal = (
+            select_lines_up_to_index(self.audit, start.index),
+            select_lines_up_to_index(self.journal, start.index),
+        )
+        return add_audit_and_journal_lines(
+            rebuild_state_at_oldest_file(self, start), audit, journal
+        )
 
     def digest(self) -> str:
         """Hash this state. All nodes must get the same hash at the same log index."""

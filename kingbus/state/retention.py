@@ -35,7 +35,7 @@ EXTRAPOLATION_LOG_BYTES_MIN: Final = 256 << 20
 """The database's growth is only extrapolated from a log of at least this size. With a smaller log,
 the database consists mostly of its buffers.
 """
-SEGMENTS_IN_RESERVE_MIN: Final = 4
+SEGMENTS_PER_DISK_BUDGET_MIN: Final = 4
 """At least this many Raft log segment files must fit into the log's share of the configured disk
 space (`reserve-data-size`); otherwise the segment size is reduced. Two of the files, the active and
 the preallocated segment, can never be purged.
@@ -49,7 +49,7 @@ CLOCK_JUMP_SETTLE_SECONDS_MIN: Final = 3600.0
 """After the wall clock jumps forward, the new time is used for the age of binlog files only once
 the jump has lasted this many seconds. A briefly wrong clock therefore purges nothing.
 """
-BINLOGS_IN_RESERVE_MIN: Final = 3
+BINLOGS_PER_DISK_BUDGET_MIN: Final = 3
 """The configured disk space (`reserve-data-size`) should hold this many of the source's binlog
 files: one open, one being read, and one to purge.
 """
@@ -70,7 +70,9 @@ def limit_segment_size(reserve_bytes: int, configured: int) -> int:
     segments fit into `reserve-data-size`.
     """
     room = reserve_bytes - compute_database_budget(reserve_bytes)
-    return max(min(configured, room // SEGMENTS_IN_RESERVE_MIN), min(configured, SEGMENT_BYTES_MIN))
+    return max(
+        min(configured, room // SEGMENTS_PER_DISK_BUDGET_MIN), min(configured, SEGMENT_BYTES_MIN)
+    )
 
 
 def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
@@ -81,7 +83,7 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
     the smallest value.
     """
     smallest = min(filter(None, reserves.values()), default=0)
-    if not 0 < smallest < BINLOGS_IN_RESERVE_MIN * max_binlog_size:
+    if not 0 < smallest < BINLOGS_PER_DISK_BUDGET_MIN * max_binlog_size:
         return ""
     names = sorted(name for name, each in reserves.items() if each == smallest)
     size = format_size(smallest)
@@ -89,31 +91,32 @@ def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
     if smallest < max(reserves.values()):
         which = f"the smallest reserve-data-size ({size}, on {', '.join(names)})"
     return (
-        f"{which} is less than {BINLOGS_IN_RESERVE_MIN} x the source's max_binlog_size "
+        f"{which} is less than {BINLOGS_PER_DISK_BUDGET_MIN} x the source's max_binlog_size "
         f"({format_size(max_binlog_size)}): the disk space may run out, because the current "
         "binlog file is never purged"
     )
 
 
 @dataclass(frozen=True, kw_only=True)
-class Usage:
+class NodeDiskUsage:
     """The disk space that one node uses for its Raft log segment files and its RocksDB database.
 
-    `starts` has the first Raft log index of each segment, oldest first, and `sizes` each segment's
-    bytes, counting only the used part of the last segment. `index_bytes` is the space that is used
-    by or set aside for the database, and `index_used` the space that the database really uses.
-    `saved` has the bytes that compaction saved in each segment, by the segment's first index.
-    `passing_bytes` are used only while the node catches up, and are no reason to purge.
+    `segment_first_indexes` has the first Raft log index of each segment, oldest first, and `sizes`
+    each segment's bytes, counting only the used part of the last segment. `index_bytes` is the
+    space that is used by or set aside for the database, and `database_used_bytes` the space that
+    the database really uses. `packing_savings_by_segment` has the bytes that compaction saved in
+    each segment, by the segment's first index. `temporary_bytes` are used only while the node
+    catches up, and are no reason to purge.
     """
 
-    starts: Sequence[int]
+    segment_first_indexes: Sequence[int]
     sizes: Sequence[int]
     segment_bytes: int
     reserve_bytes: int
     index_bytes: int
-    index_used: int = 0
-    passing_bytes: int = 0
-    saved: Mapping[int, int] = field(default_factory=dict)
+    database_used_bytes: int = 0
+    temporary_bytes: int = 0
+    packing_savings_by_segment: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def target(self) -> int:
@@ -131,7 +134,7 @@ class Usage:
         if held < EXTRAPOLATION_LOG_BYTES_MIN:
             return self.target
         room = max(0, self.reserve_bytes - 2 * self.segment_bytes)
-        return min(self.target, room * held // (held + self.index_used))
+        return min(self.target, room * held // (held + self.database_used_bytes))
 
     @property
     def size_ratio_after_packing(self) -> float:
@@ -141,17 +144,21 @@ class Usage:
         It is estimated from the last two closed segments, because the newer segment may not be
         packed yet.
         """
-        last = zip(self.starts[-3:-1], self.sizes[-3:-1], strict=True)
-        shares = [size / (size + self.saved[start]) for start, size in last if start in self.saved]
+        last = zip(self.segment_first_indexes[-3:-1], self.sizes[-3:-1], strict=True)
+        shares = [
+            size / (size + self.packing_savings_by_segment[start])
+            for start, size in last
+            if start in self.packing_savings_by_segment
+        ]
         return shares[-1] if shares else 1.0
 
-    def count_unpacked_bytes_from(self, index: int) -> int:
+    def original_bytes_from_index(self, index: int) -> int:
         """Return the size of the segment with Raft log entry `index` and all later segments, as
         written before any compaction.
         """
-        at = max(0, bisect_right(self.starts, index) - 1)
+        at = max(0, bisect_right(self.segment_first_indexes, index) - 1)
         return self.count_retained_bytes_from(index) + sum(
-            self.saved.get(each, 0) for each in self.starts[at:]
+            self.packing_savings_by_segment.get(each, 0) for each in self.segment_first_indexes[at:]
         )
 
     @property
@@ -166,15 +173,15 @@ class Usage:
         """Return the disk space that the Raft log needs as long as entry `index` is kept: the size
         of that entry's segment file and of all later segment files.
         """
-        at = max(0, bisect_right(self.starts, index) - 1)
+        at = max(0, bisect_right(self.segment_first_indexes, index) - 1)
         return self._cumulative_sizes[-1 - at] if self._cumulative_sizes else 0
 
-    def first_needed(self) -> int:
+    def oldest_index_that_fits(self) -> int:
         """Return the oldest Raft log index that this node can keep without exceeding its configured
         disk space (`reserve-data-size`). The result is always the first index of a segment file.
         """
-        fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.passing_bytes))
-        return self.starts[-fitting]
+        fitting = max(1, bisect_right(self._cumulative_sizes, self.target + self.temporary_bytes))
+        return self.segment_first_indexes[-fitting]
 
     @cached_property
     def _cumulative_sizes(self) -> Sequence[int]:
@@ -191,14 +198,14 @@ class Usage:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Policy:
-    """The operator's retention settings. `keep_seconds` is None to keep files as long as there is
-    space.
+class RetentionPolicy:
+    """The operator's retention settings. `file_age_seconds_max` is None to keep files as long as
+    there is space.
     """
 
-    keep_seconds: float | None = None
+    file_age_seconds_max: float | None = None
     files_min: int = 1
-    replica_seconds: float = 86400.0
+    absent_replica_wait_seconds: float = 86400.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -207,8 +214,8 @@ class ReplicaRetentionNeed:
 
     `index` is the Raft log entry with which that file begins. `channel` is the number of the
     replication channel that the replica reads, and `host` is the replica's address, for messages.
-    With `is_forgotten`, the replica was connected once and no longer needs any file. `refusal` says
-    why the replica's last binlog dump ended with error 1236, if it did.
+    With `is_no_longer_tracked`, the replica was connected once and no longer needs any file.
+    `dump_refusal_reason` says why the replica's last binlog dump ended with error 1236, if it did.
     """
 
     replica: str
@@ -216,24 +223,24 @@ class ReplicaRetentionNeed:
     seen_seconds_ago: float
     channel: int = 0
     host: str = ""
-    is_forgotten: bool = False
-    refusal: str = ""
+    is_no_longer_tracked: bool = False
+    dump_refusal_reason: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class PurgeDecision:
     """The decision on which binlog files to purge: all files before `first`, or no file if `reason`
     is empty.
 
-    `reason` is `reserve` (disk space), `age` or `by hand`. `cut_off` names the replicas that have
-    not yet read the files to be purged. `is_too_large` says that the current binlog file alone
-    exceeds the configured disk space.
+    `reason` is `reserve` (disk space), `age` or `by hand`. `replicas_losing_files` names the
+    replicas that have not yet read the files to be purged. `is_current_file_too_large` says that
+    the current binlog file alone exceeds the configured disk space.
     """
 
     first: FileRow | None = None
     reason: str = ""
-    cut_off: tuple[str, ...] = ()
-    is_too_large: bool = False
+    replicas_losing_files: tuple[str, ...] = ()
+    is_current_file_too_large: bool = False
 
 
 def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[float]:
@@ -280,29 +287,31 @@ class RetentionClock:
         return clock
 
 
-def decide(
+def decide_automatic_purge(
     files: Sequence[FileRow],
     *,
     reserve_index: int,
-    policy: Policy,
+    policy: RetentionPolicy,
     needs: Iterable[ReplicaRetentionNeed] = (),
     now: float = 0.0,
-) -> Decision:
+) -> PurgeDecision:
     """Decide which binlog files to purge, given the disk space of all nodes, the retention policy
     and the replicas' positions.
 
     `reserve_index` is the first Raft log index that fits every node's disk: the highest
-    `Usage.first_needed`. `now` is in seconds since 1970.
+    `NodeDiskUsage.oldest_index_that_fits`. `now` is in seconds since 1970.
     """
     if not files:
-        return Decision()
+        return PurgeDecision()
     needs = list(needs)
     starts = [row.first_index for row in files]
     open_file = len(files) - 1
     by_reserve = bisect_left(starts, reserve_index)
     by_age = _count_expired_files(files, policy, now)
     if by_age > by_reserve:
-        waited_for = [each for each in needs if each.seen_seconds_ago <= policy.replica_seconds]
+        waited_for = [
+            each for each in needs if each.seen_seconds_ago <= policy.absent_replica_wait_seconds
+        ]
         by_age = min(by_age, _count_unneeded_files(starts, waited_for))
     count = min(max(by_reserve, by_age), open_file)
     return _build_purge_decision(
@@ -314,12 +323,12 @@ def decide(
     )
 
 
-def _count_expired_files(files: Sequence[FileRow], policy: Policy, now: float) -> int:
-    if policy.keep_seconds is None:
+def _count_expired_files(files: Sequence[FileRow], policy: RetentionPolicy, now: float) -> int:
+    if policy.file_age_seconds_max is None:
         return 0
     most = len(files) - max(policy.files_min, 1)
     return bisect_left(
-        estimate_file_receive_times(files, now), now - policy.keep_seconds, 0, max(most, 0)
+        estimate_file_receive_times(files, now), now - policy.file_age_seconds_max, 0, max(most, 0)
     )
 
 
@@ -328,7 +337,7 @@ def purge_to(
     target: FileRow,
     needs: Iterable[ReplicaRetentionNeed],
     attached_seconds: float,
-) -> Decision:
+) -> PurgeDecision:
     """Decide a manual purge of all files before `target`. As in MySQL, files that are being read
     stay.
 
@@ -344,7 +353,7 @@ def purge_before(
     attached_seconds: float,
     *,
     now: float,
-) -> Decision:
+) -> PurgeDecision:
     """Decide a manual purge of the files that were completely received before `time`."""
     count = bisect_left(estimate_file_receive_times(files, now), time, 0, max(len(files) - 1, 0))
     return _decide_manual_purge(files, count, needs, attached_seconds)
@@ -355,9 +364,9 @@ def _decide_manual_purge(
     count: int,
     needs: Iterable[ReplicaRetentionNeed],
     attached_seconds: float,
-) -> Decision:
+) -> PurgeDecision:
     if not files:
-        return Decision()
+        return PurgeDecision()
     needs = list(needs)
     attached = [each for each in needs if each.seen_seconds_ago <= attached_seconds]
     held = _count_unneeded_files([row.first_index for row in files], attached)
@@ -379,14 +388,16 @@ def _build_purge_decision(
     needs: Iterable[ReplicaRetentionNeed],
     *,
     is_too_large: bool = False,
-) -> Decision:
+) -> PurgeDecision:
     first = files[count]
     held = files[0].first_index
-    return Decision(
+    return PurgeDecision(
         first=first,
         reason=reason if count else "",
         # List only the replicas that this purge cuts off, not those whose files were already purged
         # earlier.
-        cut_off=tuple(each.replica for each in needs if held <= each.index < first.first_index),
-        is_too_large=is_too_large,
+        replicas_losing_files=tuple(
+            each.replica for each in needs if held <= each.index < first.first_index
+        ),
+        is_current_file_too_large=is_too_large,
     )

@@ -16,11 +16,11 @@ from typing import Final, NamedTuple
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.used_names import UsedBinlogNames
 
-FILE_NUMBERS_PER_BLOCK: Final = 1_000_000
+FILE_NUMBERS_PER_SOURCE_BLOCK: Final = 1_000_000
 """Binlog files are renumbered for CDC clients so that their names always sort upwards, and each new
 source gets a block of this many file numbers. A source with higher numbers takes several blocks.
 """
-FIRST_RENUMBERED_BLOCK: Final = 100
+FIRST_FILE_NUMBER_BLOCK: Final = 100
 """After a change of source, binlog files are renumbered for CDC clients, with a block of a million
 numbers for each source. Blocks start at this value, which gives nine-digit numbers such as
 mysql-bin.102000003: far above a source's own numbers, but still within a 32-bit integer.
@@ -55,13 +55,13 @@ class MonotonicFileNames:
         range is renumbered for CDC clients, and the new number of the range's first file.
         """
 
-    def of(self, file: FileRow) -> str:
+    def get_renumbered_name(self, file: FileRow) -> str:
         """Return the renumbered name of a stored or purged binlog file, which sorts after the names
         of all earlier files.
         """
         return _format_renumbered_name(self._look_up_file_number(file.ordinal)[0], file.served_name)
 
-    def after(self, file: FileRow, served_name: str) -> str:
+    def get_next_renumbered_name(self, file: FileRow, served_name: str) -> str:
         """Return the renumbered, always ascending name of the binlog file that the ROTATE event at
         the end of `file` announces.
         """
@@ -69,7 +69,7 @@ class MonotonicFileNames:
             self._choose_next_file_range(file.ordinal, file.epoch, served_name), served_name
         )
 
-    def at_source(self, epoch: int, name: str) -> str:
+    def renumber_source_file_name(self, epoch: int, name: str) -> str:
         """Return the renumbered, always ascending name that the current source's binlog file `name`
         has, or will get once it is received in `epoch`.
         """
@@ -83,7 +83,7 @@ class MonotonicFileNames:
         file or it was not renumbered.
         """
         stem, number = _split_file_name(name)
-        if number < FIRST_RENUMBERED_BLOCK * FILE_NUMBERS_PER_BLOCK:
+        if number < FIRST_FILE_NUMBER_BLOCK * FILE_NUMBERS_PER_SOURCE_BLOCK:
             return 0
         at = bisect_left(
             range(self.used.count), number, key=lambda each: self._look_up_file_number(each)[1]
@@ -98,7 +98,7 @@ class MonotonicFileNames:
         ordinal = self.ordinal(name)
         return self.used.name(ordinal) if ordinal else name
 
-    def is_ambiguous(self, file: FileRow) -> bool:
+    def is_served_name_ambiguous(self, file: FileRow) -> bool:
         """Return whether this binlog file's ordinary name could mean a different file to a CDC
         client that uses renumbered names.
 
@@ -123,7 +123,7 @@ class MonotonicFileNames:
         """
         if not ordinal:
             return _EMPTY_FILE_RANGE, 0
-        index, offset = self.used.locate(ordinal)
+        index, offset = self.used.find_name_range(ordinal)
         while len(self._starts) <= index:
             self._starts.append(self._compute_range_start(len(self._starts)))
         run, number = self._starts[index]
@@ -153,11 +153,13 @@ class MonotonicFileNames:
         # A CDC client may already have been given a file name from that block as the position of
         # its initial snapshot.
         if run.offset:
-            block = last // FILE_NUMBERS_PER_BLOCK + max(1, epoch - run.epoch)
+            block = last // FILE_NUMBERS_PER_SOURCE_BLOCK + max(1, epoch - run.epoch)
         else:
             as_text = int(f"{last:06}"[:3])
-            block = max(FIRST_RENUMBERED_BLOCK, as_text, last // FILE_NUMBERS_PER_BLOCK) + epoch
-        return _RenumberedFileRange(epoch, block * FILE_NUMBERS_PER_BLOCK, run.stem)
+            block = (
+                max(FIRST_FILE_NUMBER_BLOCK, as_text, last // FILE_NUMBERS_PER_SOURCE_BLOCK) + epoch
+            )
+        return _RenumberedFileRange(epoch, block * FILE_NUMBERS_PER_SOURCE_BLOCK, run.stem)
 
 
 def _format_renumbered_name(run: _RenumberedFileRange, name: str) -> str:

@@ -5,7 +5,7 @@ Each `apply_` function returns "" on success, and otherwise the reason why nothi
 """
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.binlog.mariadb_order import format_out_of_order_domains
 from kingbus.pb.command_pb2 import (
     AcceptGap,
@@ -15,17 +15,17 @@ from kingbus.pb.command_pb2 import (
     SourceConfig,
     SourceSettings,
 )
-from kingbus.state.changes import Changes
+from kingbus.state.changes import CommandResult
 from kingbus.state.choice import (
-    ABANDONED_TRANSACTIONS_MAX,
-    choice_for_config,
-    copy_with_next_number,
+    REUSED_GTID_RECORDS_MAX,
+    copy_with_next_revision,
     find_source_choice_error,
+    update_source_for_new_config,
 )
-from kingbus.state.contents import RelayContents, copy_protobuf_message
+from kingbus.state.contents import RelayStateData, copy_protobuf_message
 
 
-def apply_source_config(state: RelayContents, changes: Changes, config: SourceConfig) -> str:
+def apply_source_config(state: RelayStateData, changes: CommandResult, config: SourceConfig) -> str:
     if config.channel != state.channel:
         return (
             f"the source configuration is for replication channel {config.channel}, which this "
@@ -36,14 +36,14 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
     ):
         end_receiver_session(state, changes)
     if state.choice is not None:
-        state.choice = choice_for_config(
+        state.choice = update_source_for_new_config(
             state.choice, state.executed, state.source_config, config, state.source
         )
     state.source_config = copy_protobuf_message(config)
     return ""
 
 
-def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceChoice) -> str:
+def apply_source_choice(state: RelayStateData, changes: CommandResult, choice: SourceChoice) -> str:
     """Store the record of which server is the source, and end the relay's connection if it is to
     another server or address.
     """
@@ -60,7 +60,7 @@ def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceCh
     return ""
 
 
-def _is_chosen_source(state: RelayContents, session: ReceiverSession) -> bool:
+def _is_chosen_source(state: RelayStateData, session: ReceiverSession) -> bool:
     choice = state.choice
     return choice is None or (
         (choice.address, choice.server_uuid) == (session.source_address, session.source_uuid)
@@ -79,7 +79,9 @@ def _source_fingerprint(config: SourceConfig | None) -> bytes:
     return bare.SerializeToString(deterministic=True)
 
 
-def apply_receiver_session(state: RelayContents, changes: Changes, session: ReceiverSession) -> str:
+def apply_receiver_session(
+    state: RelayStateData, changes: CommandResult, session: ReceiverSession
+) -> str:
     if session.channel != state.channel:
         return (
             f"the source connection is for replication channel {session.channel}, which this "
@@ -91,7 +93,7 @@ def apply_receiver_session(state: RelayContents, changes: Changes, session: Rece
             f"server flavors cannot be mixed: the log comes from a {state.flavor} source, the "
             f"session from a {flavor} source"
         )
-    if state.differing.against(session.source_uuid) is not None:
+    if state.differing.get_divergence(session.source_uuid) is not None:
         return (
             f"the transaction history of source {session.source_uuid} differs from what is stored "
             "in the relay"
@@ -144,7 +146,7 @@ def apply_receiver_session(state: RelayContents, changes: Changes, session: Rece
     return ""
 
 
-def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str:
+def apply_source_settings(state: RelayStateData, settings: SourceSettings) -> str:
     if settings.channel != state.channel:
         return (
             f"the source's settings are for replication channel {settings.channel}, which this "
@@ -163,7 +165,7 @@ def apply_source_settings(state: RelayContents, settings: SourceSettings) -> str
     return ""
 
 
-def end_receiver_session(state: RelayContents, changes: Changes) -> None:
+def end_receiver_session(state: RelayStateData, changes: CommandResult) -> None:
     """Invalidate the relay's current connection to the source, and abandon its incomplete
     transaction.
 
@@ -178,16 +180,16 @@ def end_receiver_session(state: RelayContents, changes: Changes) -> None:
     if state.open_transaction.HasField("row"):
         assert first == state.visible.index
         assert state.open_transaction.row.packets == state.visible.packets > 0
-        changes.truncated_batch = (first, copy_protobuf_message(state.open_transaction.row))
+        changes.truncated_batch_row = (first, copy_protobuf_message(state.open_transaction.row))
         first += 1
     else:
         assert first > state.visible.index
-    changes.deleted_batches = range(first, changes.index)
+    changes.deleted_batch_indexes = range(first, changes.index)
     state.files[-1].last_index = state.visible.index
     state.open_transaction = None
 
 
-def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> str:
+def apply_accept_gap(state: RelayStateData, changes: CommandResult, gap: AcceptGap) -> str:
     """Record that an operator has accepted the loss of some transactions, so that they count as
     executed.
 
@@ -215,8 +217,11 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
     # lower. For a gap that an older kingbus version recorded, the highest sequence number stays the
     # position.
     if gap.keeps_files or state.fallen:
-        last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
-        state.fallen = format_out_of_order_domains(state.executed, Position(last))
+        last = {
+            **MariadbGtidPosition.parse(state.fallen).last,
+            **MariadbGtidPosition.from_gtid_set(gtids).last,
+        }
+        state.fallen = format_out_of_order_domains(state.executed, MariadbGtidPosition(last))
     # If an operator accepts several GTID gaps at one binlog position, keep the binlog files before
     # that position only if every gap allows it.
     state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
@@ -224,8 +229,8 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
     if state.gap_keeps_files:
         state.purged = state.purged.union(gtids)
     if gap.abandoned and state.choice is not None:
-        abandoned = [*gap.abandoned, *state.choice.abandoned][:ABANDONED_TRANSACTIONS_MAX]
-        state.choice = copy_with_next_number(state.choice)
+        abandoned = [*gap.abandoned, *state.choice.abandoned][:REUSED_GTID_RECORDS_MAX]
+        state.choice = copy_with_next_revision(state.choice)
         del state.choice.abandoned[:]
         state.choice.abandoned.extend(abandoned)
     if state.source is not None:
@@ -236,7 +241,9 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
     return ""
 
 
-def apply_history_differs(state: RelayContents, changes: Changes, record: HistoryDiffers) -> str:
+def apply_source_divergence(
+    state: RelayStateData, changes: CommandResult, record: HistoryDiffers
+) -> str:
     """Record that a source's transactions conflict with those stored in the relay, or that this
     conflict is resolved, and end any connection to that source.
 

@@ -14,7 +14,7 @@ from kingbus.pb.command_pb2 import BackupNote, MemberAttributes, ServerConfig, U
 from kingbus.pb.record_pb2 import ListChange, RelayState
 from kingbus.state.accounts import get_user_account_key
 
-OMITTED_LISTS_VERSION: Final = 4
+MIN_VERSION_FOR_STRIPPED_STATE: Final = 4
 """The format version of a relay state that is saved without its users, listeners, members and
 backups, to save space. An older program cannot put these lists back, and therefore refuses this
 version.
@@ -33,7 +33,7 @@ def strip_configuration_lists(start: RelayState) -> None:
     """
     if not (start.users or start.servers or start.members or start.backups):
         return
-    start.whole_version, start.version = start.version, OMITTED_LISTS_VERSION
+    start.whole_version, start.version = start.version, MIN_VERSION_FOR_STRIPPED_STATE
     start.ClearField("users")
     start.ClearField("servers")
     start.ClearField("members")
@@ -53,13 +53,15 @@ class ConfigChangeHistory:
     def __iter__(self) -> Iterator[ListChange]:
         return iter(self._changes)
 
-    def begin_file(self) -> None:
+    def on_new_binlog_file(self) -> None:
         """Note that a new binlog file began, so that the next change of each user, server, member
         or backup is recorded again.
         """
         self._noted.clear()
 
-    def note(self, index: int, changed: ConfigListItem, before: ConfigListItem | None) -> None:
+    def record_previous_value(
+        self, index: int, changed: ConfigListItem, before: ConfigListItem | None
+    ) -> None:
         """Record the previous value of a user, server, member or backup, unless it was already
         recorded since the current binlog file began.
 
@@ -81,13 +83,13 @@ class ConfigChangeHistory:
                 change.backup.CopyFrom(backup)
         self._changes.append(change)
 
-    def forget(self, index: int) -> None:
+    def drop_changes_before_index(self, index: int) -> None:
         """Drop the configuration changes made before Raft log entry `index`. The binlog files
         before that entry are purged, so the configuration of that time is never rebuilt again.
         """
         self._changes = [each for each in self._changes if each.index >= index]
 
-    def put_back(
+    def restore_configuration_lists(
         self,
         start: RelayState,
         *,

@@ -17,9 +17,9 @@ from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.state.batch_checks import GTID_NUMBER_MAX, PACKET_HEADER_BYTES, find_gtid_error
 from kingbus.state.batch_rows import GtidRange, gtid_set_from_ranges
-from kingbus.state.batches import UNREAD_BYTES_MIN, move_visible_end
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.contents import RelayContents
+from kingbus.state.batches import UNREAD_BYTES_MIN, advance_readable_position
+from kingbus.state.changes import ReadableBinlogEnd
+from kingbus.state.contents import RelayStateData
 
 SINGLE_GTID_INTERVAL_STRUCT: Final = Struct("<Q16sQQQ")
 """The binary layout of an encoded GTID set that has one untagged UUID with one interval: the number
@@ -28,14 +28,14 @@ of UUIDs (1), the UUID, the number of intervals (1), the first number, and the l
 
 
 @dataclass(slots=True)
-class SteadyBatch:
+class AppliedEventBatch:
     """A small batch of complete binlog transactions that `try_apply_batch_fast` has applied.
     `before` and `end` are the positions up to which replicas may read before and after the batch.
     """
 
     row: BatchRow
-    before: VisibleEnd
-    end: VisibleEnd
+    before: ReadableBinlogEnd
+    end: ReadableBinlogEnd
     packets: memoryview
     offsets: Sequence[int]
     runs: Sequence[GtidRange]
@@ -43,8 +43,8 @@ class SteadyBatch:
 
 
 def try_apply_batch_fast(
-    state: RelayContents, index: int, meta: EventBatch, packets: memoryview
-) -> SteadyBatch | None:
+    state: RelayStateData, index: int, meta: EventBatch, packets: memoryview
+) -> AppliedEventBatch | None:
     """Apply the batch of binlog events in Raft log entry `index`, if the batch is small, valid and
     has only whole transactions.
 
@@ -80,7 +80,7 @@ def try_apply_batch_fast(
     if received := meta.received_time:
         file.first_received = file.first_received or received
         file.last_received = received
-    move_visible_end(state, index, meta)
+    advance_readable_position(state, index, meta)
     state.check()
     row = BatchRow(
         file=before.file,
@@ -91,10 +91,10 @@ def try_apply_batch_fast(
         bytes=size,
         first_transaction=starts[0],
     )
-    return SteadyBatch(row, before, state.visible, packets, offsets, runs, meta.last_time)
+    return AppliedEventBatch(row, before, state.visible, packets, offsets, runs, meta.last_time)
 
 
-def _continues_open_binlog(state: RelayContents, meta: EventBatch) -> bool:
+def _continues_open_binlog(state: RelayStateData, meta: EventBatch) -> bool:
     """Return whether this batch of events is the next one from the current connection to the
     source, continues the open binlog file, and has only whole transactions.
     """
@@ -118,7 +118,7 @@ def _continues_open_binlog(state: RelayContents, meta: EventBatch) -> bool:
     )
 
 
-def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[GtidRange]) -> bytes | None:
+def _add_gtids(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]) -> bytes | None:
     """Add the batch's transactions to the executed GTID set, and return their encoded GTIDs.
 
     Returns None, with nothing changed, unless all of them are new. This function changes the state,

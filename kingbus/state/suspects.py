@@ -13,8 +13,8 @@ from kingbus.pb.command_pb2 import ServerRecord, SourceChoice
 from kingbus.state.choice import decode_optional_gtid_set, remove_matching_entries
 from kingbus.state.filtered_replicas import get_table_filter_user
 
-SERVER_RECORDS_MAX: Final = 256
-REASON_CHARS_MAX: Final = 300
+SERVER_HISTORY_RECORDS_MAX: Final = 256
+SUSPECT_REASON_CHARS_MAX: Final = 300
 WIPED_SERVER_REASON: Final = "it was wiped, or was found to lack tables"
 COMPARISON_REASON_PREFIX: Final = "a comparison found"
 """The first words of the recorded reason for distrusting a server, if a comparison of tables has
@@ -115,7 +115,9 @@ def _restore_skipped_transactions(choice: SourceChoice, identity: str) -> bool:
     ).contains(decode_optional_gtid_set(found[0]))
 
 
-def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
+def mark_server_suspect(
+    choice: SourceChoice, identity: str, reason: str, address: str = ""
+) -> None:
     """Record that a server's rows may differ from the source's, keeping any earlier reason. Raises
     TooManySuspectsError.
     """
@@ -124,7 +126,7 @@ def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") ->
     record.suspect_number += 1
 
 
-def clear(choice: SourceChoice, identity: str) -> None:
+def clear_suspect_mark(choice: SourceChoice, identity: str) -> None:
     """Remove the record that a server's rows may differ from the source's, because the server is
     known to have all rows again.
     """
@@ -142,12 +144,12 @@ def clear(choice: SourceChoice, identity: str) -> None:
         remove_matching_entries(choice.restored, "server_uuid", identity)
 
 
-def forget(choice: SourceChoice, identity: str) -> None:
+def reset_reseeded_server_record(choice: SourceChoice, identity: str) -> None:
     """Forget all doubts and checks about a server's rows, because a fresh copy of the data has
     replaced those rows.
     """
     number = find_server_record(choice, identity).suspect_number
-    clear(choice, identity)
+    clear_suspect_mark(choice, identity)
     remove_matching_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
         # Advance `suspect_number`, so that the result of a `kingbus instance verify` that began
@@ -183,7 +185,7 @@ def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
         # The filter may have dropped changes while `kingbus instance verify` was comparing the
         # tables.
         reason = f"it has replicated with {omissions or known.omissions}"
-        mark(choice, identity, reason, sighting.address)
+        mark_server_suspect(choice, identity, reason, sighting.address)
     record = _find_or_add_record(choice, identity, sighting.address)
     record.omissions = omissions
     if needs_shutdown_check(record, sighting):
@@ -197,7 +199,7 @@ def note_sighting(choice: SourceChoice, sighting: ServerObservation) -> None:
             settings = record.lax_flushing or sighting.lax_flushing
             unproven = "restarted without a sign of an orderly shutdown"
             event = "crashed" if sighting.shutdown == "crash" else unproven
-            mark(
+            mark_server_suspect(
                 choice,
                 identity,
                 f"the server has {event} while it had {settings}, so it may have lost rows",
@@ -228,7 +230,7 @@ def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> 
     }
     known = {e.identity for e in choice.instances} | {e.identity for e in choice.servers}
     for identity in sorted(known - alike - {"", choice.server_uuid}):
-        mark(
+        mark_server_suspect(
             choice,
             identity,
             "the server may have applied transactions that a point-in-time recovery of the "
@@ -237,7 +239,7 @@ def mark_servers_with_extra_rows(before: SourceChoice, choice: SourceChoice) -> 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verification:
+class TableComparisonResult:
     """The result of `kingbus instance verify`, which compares the tables of two database servers.
     `RecordVerification` in the admin API describes the fields.
     """
@@ -249,7 +251,9 @@ class Verification:
     is_complete: bool
 
 
-def record_verification_result(choice: SourceChoice, result: Verification, now: int) -> str:
+def record_verification_result(
+    choice: SourceChoice, result: TableComparisonResult, now: int
+) -> str:
     """Store the result of comparing two servers' tables (`kingbus instance verify`), by marking a
     server as suspect or as verified. Returns a sentence for the operator that says what was
     recorded.
@@ -271,7 +275,7 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
         # source's rows were already in doubt.
         is_source = result.identity == choice.server_uuid and not was_suspect
         differing = result.against if is_source else result.identity
-        mark(choice, differing, result.difference)
+        mark_server_suspect(choice, differing, result.difference)
         record = find_server_record(
             choice,
             differing,
@@ -296,7 +300,7 @@ def record_verification_result(choice: SourceChoice, result: Verification, now: 
             "the comparison is not recorded, because a new doubt about the server's rows arose "
             "while it ran; repeat the command"
         )
-    clear(choice, result.identity)
+    clear_suspect_mark(choice, result.identity)
     record.verified_at = now
     return "all compared tables match, so the server is recorded as verified" + (
         ", and is no longer suspected of having wrong rows" if was_suspect else ""
@@ -309,7 +313,7 @@ def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") 
     dropped.
     """
     if all(each.identity != identity for each in choice.servers):
-        if len(choice.servers) >= SERVER_RECORDS_MAX:
+        if len(choice.servers) >= SERVER_HISTORY_RECORDS_MAX:
             _drop_oldest_record(choice)
         choice.servers.add(identity=identity)
     for each in choice.servers:

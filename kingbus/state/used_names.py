@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Self
 _NUMBERED_FILE_PATTERN: Final = re.compile(r"(.*\.)([0-9]{1,18})")
 
 
-class NameRun(NamedTuple):
+class BinlogNameRange(NamedTuple):
     """A range of consecutive binlog files from one source, whose names differ only in a number that
     rises by one.
     """
@@ -45,7 +45,7 @@ class UsedBinlogNames(Mapping[str, int]):
     """
 
     def __init__(self, names: Iterable[tuple[str, int]] = ()) -> None:
-        self.runs: list[NameRun] = []
+        self.runs: list[BinlogNameRange] = []
         self.count = 0
         """The number of binlog file names ever used, which is also the ordinal of the newest
         file.
@@ -65,7 +65,7 @@ class UsedBinlogNames(Mapping[str, int]):
             self.add(name, epoch)
 
     @classmethod
-    def from_runs(cls, runs: Iterable[NameRun]) -> Self:
+    def from_runs(cls, runs: Iterable[BinlogNameRange]) -> Self:
         """Build the set of used binlog file names from ranges of consecutively numbered files,
         oldest first.
         """
@@ -80,14 +80,14 @@ class UsedBinlogNames(Mapping[str, int]):
         """
         pattern, number = _split_file_name(name)
         if (pattern, number) != self._next_in_run or epoch != self.runs[-1].epoch:
-            self._add_name_range(NameRun(name, 1, epoch))
+            self._add_name_range(BinlogNameRange(name, 1, epoch))
             return
         last = self.runs[-1]
-        self.runs[-1] = NameRun(last.first, last.length + 1, epoch)
+        self.runs[-1] = BinlogNameRange(last.first, last.length + 1, epoch)
         self.count += 1
         self._next_in_run = pattern, number + 1
 
-    def _add_name_range(self, run: NameRun) -> None:
+    def _add_name_range(self, run: BinlogNameRange) -> None:
         pattern, number = _split_file_name(run.first)
         insort(self._by_pattern.setdefault(pattern, []), (number, len(self.runs)))
         self.runs.append(run)
@@ -108,7 +108,7 @@ class UsedBinlogNames(Mapping[str, int]):
         offset = number - first_number
         return self.first_ordinals[index] + offset if offset < self.runs[index].length else 0
 
-    def locate(self, ordinal: int) -> tuple[int, int]:
+    def find_name_range(self, ordinal: int) -> tuple[int, int]:
         """Find the range of consecutively numbered binlog files that contains this file. Returns
         the range's index and the file's offset in the range.
         """
@@ -118,22 +118,22 @@ class UsedBinlogNames(Mapping[str, int]):
 
     def name(self, ordinal: int) -> str:
         """Return the name under which replicas see the binlog file with this ordinal."""
-        index, offset = self.locate(ordinal)
+        index, offset = self.find_name_range(ordinal)
         return self.runs[index].name(offset)
 
-    def list_name_ranges_before(self, ordinal: int) -> list[NameRun]:
+    def list_name_ranges_before(self, ordinal: int) -> list[BinlogNameRange]:
         """Return the names of all binlog files before the file with this ordinal, as ranges of
         consecutive numbers.
         """
         if ordinal <= 1:
             return []
-        index, offset = self.locate(ordinal - 1)
+        index, offset = self.find_name_range(ordinal - 1)
         return [*self.runs[:index], self.runs[index]._replace(length=offset + 1)]
 
     def __getitem__(self, name: str) -> int:
         if not (ordinal := self.ordinal(name)):
             raise KeyError(name)
-        return self.runs[self.locate(ordinal)[0]].epoch
+        return self.runs[self.find_name_range(ordinal)[0]].epoch
 
     def __iter__(self) -> Iterator[str]:
         return (name for run in self.runs for name in run.names())
@@ -142,9 +142,9 @@ class UsedBinlogNames(Mapping[str, int]):
         return self.count
 
 
-class EpochFiles(Mapping[str, int]):
+class SourceFileCreationTimes(Mapping[str, int]):
     """Maps the name of each binlog file that was received from one source (in one epoch) to the
-    file's creation time, for `ResumePoint.held_files`.
+    file's creation time, for `ResumePoint.creation_time_by_stored_file`.
 
     `created` has the creation times of the files that are still stored. Purged files have the time
     0, and are looked up in a copy of the file name ranges, because there may be millions of purged

@@ -22,7 +22,7 @@ _PT_CHECKSUM_RESULT_COLUMNS: Final = (
 )
 
 
-class Bookkeeping(Enum):
+class InternalStatementKind(Enum):
     """The kinds of housekeeping statements that servers and tools write to the binlog as SQL text
     even with `binlog_format=ROW`. Each such statement writes to exactly one table.
     """
@@ -37,32 +37,33 @@ class Bookkeeping(Enum):
 
 def classify_internal_statement(
     reader: StatementReader, statement: Statement, *, was_not_run: bool
-) -> Bookkeeping | None:
+) -> InternalStatementKind | None:
     """Recognize a housekeeping statement that a server or tool logs as SQL text even with
     `binlog_format=ROW`, such as a write by pt-table-checksum.
 
     Returns the statement's kind, or None for an ordinary statement. `reader` holds the statement's
-    tokens, and `was_not_run` is the result of `Query.was_not_run` for the statement's event.
+    tokens, and `was_not_run` is the result of `Query.was_logged_without_executing` for the
+    statement's event.
     """
     if statement.is_unreadable or len(statement.names) != 1:
         return None
     (name,), verb = statement.names, statement.verb
-    reader.index = name.start
-    is_plain = reader.key(-1) in {"INTO", "FROM"} and reader.key(-2) == verb
+    reader.index = name.start_token_index
+    is_plain = reader.peek_keyword(-1) in {"INTO", "FROM"} and reader.peek_keyword(-2) == verb
     reader.index = name.end
     is_generated = was_not_run or reader.data.endswith(_MEMORY_TABLE_EMPTIED_COMMENT)
     if is_plain and is_generated and verb == "DELETE" and not reader.has_more_tokens:
-        return Bookkeeping.EMPTYING
+        return InternalStatementKind.EMPTYING
     if is_plain and name.db == "mysql" and name.table.startswith("rds_"):
-        return Bookkeeping.RDS if _has_only_literal_values(reader) else None
-    return Bookkeeping.CHECKSUM if _is_pt_table_checksum_write(reader, verb) else None
+        return InternalStatementKind.RDS if _has_only_literal_values(reader) else None
+    return InternalStatementKind.CHECKSUM if _is_pt_table_checksum_write(reader, verb) else None
 
 
 def _has_only_literal_values(reader: StatementReader) -> bool:
-    reader.take("(")
+    reader.consume_if_any("(")
     while reader.has_more_tokens:
         key = reader.advance()
-        is_call = key == "(" and reader.key(-2) not in {"VALUES", ","}
+        is_call = key == "(" and reader.peek_keyword(-2) not in {"VALUES", ","}
         if is_call or key in {"SELECT", "TABLE", "USING", "FOR"}:
             return False
     return True
@@ -74,8 +75,8 @@ def _is_pt_table_checksum_write(reader: StatementReader, verb: str) -> bool:
     The statement is recognized by its columns, because `--replicate` can give the table any name.
     """
     if verb == "REPLACE":
-        return reader.take_all("(", "DB", ",", "TBL", ",", "CHUNK", ",")
-    if reader.take("SET") and reader.take(*_PT_CHECKSUM_RESULT_COLUMNS):
-        while reader.has_more_tokens and reader.key() != "WHERE":
+        return reader.consume_if_sequence("(", "DB", ",", "TBL", ",", "CHUNK", ",")
+    if reader.consume_if_any("SET") and reader.consume_if_any(*_PT_CHECKSUM_RESULT_COLUMNS):
+        while reader.has_more_tokens and reader.peek_keyword() != "WHERE":
             reader.advance()
-    return reader.take_all(*_PT_CHECKSUM_WHERE_TOKENS)
+    return reader.consume_if_sequence(*_PT_CHECKSUM_WHERE_TOKENS)

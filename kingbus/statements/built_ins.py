@@ -46,7 +46,7 @@ _BUILT_IN_FUNCTION_NAMES: Final = _split_into_word_set(
     VERSION WEEK WEEKDAY WEEKOFYEAR WEIGHT_STRING YEAR YEARWEEK
     """
 )
-_BUILT_IN_UNLESS_SPACED: Final = _split_into_word_set(
+_SPACE_SENSITIVE_FUNCTION_NAMES: Final = _split_into_word_set(
     """
     ADDDATE BIT_AND BIT_OR BIT_XOR CAST COUNT CURDATE CURTIME DATE_ADD DATE_SUB EXTRACT GROUP_CONCAT
     MAX MID MIN NOW POSITION SESSION_USER STD STDDEV STDDEV_POP STDDEV_SAMP SUBDATE SUBSTR SUBSTRING
@@ -67,5 +67,5 @@ def is_built_in(key: str, *, is_spaced: bool) -> bool:
     return (
         key in _KEYWORDS_BEFORE_PARENTHESIS
         or key in _BUILT_IN_FUNCTION_NAMES
-        or (key in _BUILT_IN_UNLESS_SPACED and not is_spaced)
+        or (key in _SPACE_SENSITIVE_FUNCTION_NAMES and not is_spaced)
     )

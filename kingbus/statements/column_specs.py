@@ -5,7 +5,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, StatementReader, unreadable
+from kingbus.statements.reader import (
+    NO_BACKSLASH_ESCAPES,
+    StatementReader,
+    make_unparsable_statement_error,
+)
 
 _COLUMN_TYPE_SYNONYMS: Final = {
     **dict.fromkeys(("bool", "boolean", "int1"), "tinyint"),
@@ -49,7 +53,7 @@ class ColumnSpec:
     name: str
     type: str
     sizes: list[int] = field(default_factory=list)
-    members: list[str | None] = field(default_factory=list)
+    enum_or_set_members: list[str | None] = field(default_factory=list)
     """The members of an ENUM or a SET, with None for a member that is not written as a string."""
     is_unsigned: bool = False
     is_nullable: bool | None = None
@@ -59,16 +63,16 @@ class ColumnSpec:
     """The default as an SQL constant; empty if there is no default, and None if its value is
     unknown.
     """
-    is_stamped: bool = False
+    defaults_to_current_timestamp: bool = False
     """Whether the column's default is CURRENT_TIMESTAMP (or a synonym such as NOW()), with the same
     fractional precision as the column.
     """
     is_generated: bool = False
-    is_numbered: bool = False
+    is_auto_increment: bool = False
     """Whether the column is AUTO_INCREMENT."""
     constraints: set[str] = field(default_factory=set)
     """Which of PRIMARY, UNIQUE, CHECK and REFERENCES the definition has."""
-    after: str | None = None
+    after_column: str | None = None
     """The column named after AFTER; an empty string for FIRST, and None if no position is given."""
 
 
@@ -76,7 +80,7 @@ def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
     """Consume the tokens up to the next comma or closing parenthesis, and yield the upper-case
     keyword of each token that is not inside parentheses.
     """
-    while reader.has_more_tokens and reader.key() not in {",", ")"}:
+    while reader.has_more_tokens and reader.peek_keyword() not in {",", ")"}:
         if (key := reader.advance()) == "(":
             reader.skip_past(")")
         else:
@@ -90,24 +94,24 @@ def read_column(reader: StatementReader) -> ColumnSpec:
         match key:
             case "UNSIGNED" | "ZEROFILL":
                 spec.is_unsigned = True
-            case "NULL" if reader.key(-2) != "SET":
-                spec.is_nullable = reader.key(-2) != "NOT"
-            case "DEFAULT" if reader.key(-2) != "SET":
+            case "NULL" if reader.peek_keyword(-2) != "SET":
+                spec.is_nullable = reader.peek_keyword(-2) != "NOT"
+            case "DEFAULT" if reader.peek_keyword(-2) != "SET":
                 _read_default(reader, spec)
             # Stop at PARTITION BY, which follows the last column clause without a comma.
             case "BY":
-                reader.finish()
+                reader.skip_remaining_tokens()
             case "AS":
                 spec.is_generated = True
             case "AUTO_INCREMENT" | "SERIAL":
-                spec.is_numbered = True
+                spec.is_auto_increment = True
             case "PRIMARY" | "KEY" | "UNIQUE" | "CHECK" | "REFERENCES":
                 spec.constraints.add("PRIMARY" if key == "KEY" else key)
                 if key == "REFERENCES":
                     reader.name()
-                reader.take("KEY")
+                reader.consume_if_any("KEY")
             case "FIRST" | "AFTER":
-                spec.after = reader.identifier() if key == "AFTER" else ""
+                spec.after_column = reader.identifier() if key == "AFTER" else ""
             case _:
                 spec.charset = read_charset_clause(reader, key) or spec.charset
     if spec.default and not _is_session_independent(spec.default, spec):
@@ -121,33 +125,35 @@ def read_charset_clause(reader: StatementReader, key: str) -> str:
 
     Returns the character set's name, or "" if `key` begins no such clause.
     """
-    if key in {"CHARSET", "COLLATE"} or (key in {"CHARACTER", "CHAR"} and reader.take("SET")):
-        reader.take("=")
+    if key in {"CHARSET", "COLLATE"} or (
+        key in {"CHARACTER", "CHAR"} and reader.consume_if_any("SET")
+    ):
+        reader.consume_if_any("=")
         name = (_read_string_literal(reader) or reader.identifier()).lower().partition("_")[0]
         return {"utf8": "utf8mb3", "uca1400": "", "default": ""}.get(name, name)
     return {"ASCII": "latin1", "UNICODE": "ucs2", "BYTE": "binary"}.get(key, "")
 
 
 def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
-    is_national = bool(reader.take("NATIONAL"))
+    is_national = bool(reader.consume_if_any("NATIONAL"))
     word = reader.advance().lower()
     if word == "real" and reader.dialect.sql_mode & _REAL_AS_FLOAT:
         word = "float"
     spec = ColumnSpec(name=name, type=_COLUMN_TYPE_SYNONYMS.get(word, word))
-    spec.is_unsigned = spec.is_numbered = word == "serial"
+    spec.is_unsigned = spec.is_auto_increment = word == "serial"
     if is_national or word in {"nchar", "nvarchar"}:
         spec.charset = "utf8mb3"
     if word == "long":
-        spec.type = "mediumblob" if reader.take("VARBINARY") else "mediumtext"
-    elif reader.take("VARYING", "VARCHAR", "PRECISION") and spec.type == "char":
+        spec.type = "mediumblob" if reader.consume_if_any("VARBINARY") else "mediumtext"
+    elif reader.consume_if_any("VARYING", "VARCHAR", "PRECISION") and spec.type == "char":
         spec.type = "varchar"
-    has_more = bool(reader.take("("))
+    has_more = bool(reader.consume_if_any("("))
     while has_more:
-        if reader.key().isdecimal():
+        if reader.peek_keyword().isdecimal():
             spec.sizes.append(_read_type_size(reader))
         else:
             member = _read_string_literal(reader)
-            spec.members.append(member and member.rstrip(" "))
+            spec.enum_or_set_members.append(member and member.rstrip(" "))
         list(consume_clause_keywords(reader))
         has_more = reader.advance() == ","
     return spec
@@ -159,20 +165,22 @@ def _read_type_size(reader: StatementReader) -> int:
     """
     digits = reader.advance().lstrip("0") or "0"
     if len(digits) > _SIZE_DIGITS_MAX:
-        raise unreadable()
+        raise make_unparsable_statement_error()
     return int(digits)
 
 
 def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
     start = reader.index
     spec.default = _read_default_constant(reader)
-    if reader.take("("):
+    if reader.consume_if_any("("):
         reader.skip_past(")")
     text = reader.text(start, reader.index).decode(errors="replace")
     if now := _CURRENT_TIMESTAMP_PATTERN.fullmatch(text.upper().replace(" ", "")):
         # `DEFAULT NOW()` takes the column's fractional precision. With an explicit precision, or
         # inside a parenthesized expression, the precision has to equal the column's.
-        spec.is_stamped = not any(now.groups()) or int(now[2] or 0) == sum(spec.sizes)
+        spec.defaults_to_current_timestamp = not any(now.groups()) or int(now[2] or 0) == sum(
+            spec.sizes
+        )
     elif spec.default == "''" and reader.dialect.sql_mode & _EMPTY_STRING_IS_NULL:
         spec.default = None
 
@@ -233,17 +241,19 @@ def _read_default_constant(reader: StatementReader) -> str | None:
     literal without escapes. Returns None if the value is not a constant that can be written that
     way.
     """
-    if reader.take("("):
+    if reader.consume_if_any("("):
         # With ANSI_QUOTES, double quotes enclose a column name.
         is_name = _peek_token_text(reader).startswith('"')
-        inner = None if is_name or reader.key() == "(" else _read_default_constant(reader)
-        is_all = reader.key() == ")"
+        inner = None if is_name or reader.peek_keyword() == "(" else _read_default_constant(reader)
+        is_all = reader.peek_keyword() == ")"
         reader.skip_past(")")
         return inner if is_all else None
-    if (name := reader.key()) in _EMPTY_JSON_BY_FUNCTION and reader.take_all(name, "(", ")"):
+    if (name := reader.peek_keyword()) in _EMPTY_JSON_BY_FUNCTION and reader.consume_if_sequence(
+        name, "(", ")"
+    ):
         return _EMPTY_JSON_BY_FUNCTION[name]
     start = reader.index
-    introducer = reader.take(*_CHARSET_INTRODUCERS)
+    introducer = reader.consume_if_any(*_CHARSET_INTRODUCERS)
     if (text := _read_string_literal(reader)) is not None:
         # Give up if the string's bytes are uncertain. The statement was decoded in the client's
         # character set, but an introducer such as `_latin1` gives non-ASCII bytes another meaning.
@@ -255,8 +265,8 @@ def _read_default_constant(reader: StatementReader) -> str | None:
             else f"_utf8mb4 X'{text.encode().hex()}'"
         )
     reader.index = start
-    reader.take("-", "+")
-    if reader.key() != "(" and reader.advance() in {"X", "B"}:
+    reader.consume_if_any("-", "+")
+    if reader.peek_keyword() != "(" and reader.advance() in {"X", "B"}:
         _read_string_literal(reader)
     text = reader.text(start, reader.index).decode(errors="replace")
     if not _SQL_CONSTANT_PATTERN.fullmatch(text):

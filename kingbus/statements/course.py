@@ -4,30 +4,33 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from kingbus.statements.alterations import Alteration, ColumnChange, alteration_of
+from kingbus.statements.alterations import ColumnChange, DdlTableEffects, analyze_ddl_effects
 from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.statement import Statement, Table
 from kingbus.texts import escape_and_truncate
 
 
 @dataclass(frozen=True)
-class Step:
-    """One DDL statement from the binlog. `point` is the number of DDL statements that came before
-    this statement, and `label` identifies the statement in messages, for example by its GTID.
+class LoggedDdlStatement:
+    """One DDL statement from the binlog. `history_position` is the number of DDL statements that
+    came before this statement, and `display_label` identifies the statement in messages, for
+    example by its GTID.
     """
 
-    point: int
-    label: str
+    history_position: int
+    display_label: str
     statement: Statement
 
     def __str__(self) -> str:
-        return ": ".join(filter(None, (self.label, escape_and_truncate(self.statement.text, 120))))
+        return ": ".join(
+            filter(None, (self.display_label, escape_and_truncate(self.statement.text, 120)))
+        )
 
     @cached_property
-    def alteration(self) -> Alteration:
-        return alteration_of(self.statement)
+    def alteration(self) -> DdlTableEffects:
+        return analyze_ddl_effects(self.statement)
 
-    def doubt(self, reason: str) -> str:
+    def describe_table_change(self, reason: str) -> str:
         """Format the phrase "was altered since, by STATEMENT (reason)" for this DDL statement. An
         error message puts the phrase after the table's name.
         """
@@ -37,22 +40,26 @@ class Step:
 
 @dataclass(slots=True, eq=False)
 class ColumnHistory:
-    """The history of one column, from its `old` name to its `new` name.
+    """The history of one column, from its `old_name` name to its `new_name` name.
 
-    `old` is empty if the column was added, and `new` is empty if it was dropped.
+    `old_name` is empty if the column was added, and `new_name` is empty if it was dropped.
     """
 
-    old: str
-    new: str
-    specs: list[tuple[Step, ColumnSpec]] = field(default_factory=list)
-    displaced_by: Step | None = None
+    old_name: str
+    new_name: str
+    definitions_by_statement: list[tuple[LoggedDdlStatement, ColumnSpec]] = field(
+        default_factory=list
+    )
+    moved_or_dropped_by: LoggedDdlStatement | None = None
     """The DDL statement that moved or dropped the column, or None if the column has stayed in its
     position.
     """
 
 
 def trace_column_changes(
-    steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
+    steps: Iterable[LoggedDdlStatement],
+    names: Sequence[str] | None = None,
+    guesses: Iterable[bool] = (),
 ) -> list[ColumnHistory]:
     """Track a table's columns through the DDL statements `steps`, and return each column's history,
     in table order with dropped columns last.
@@ -66,53 +73,60 @@ def trace_column_changes(
     seen, guess = set[str](), iter(guesses)
     for step in steps:
         # All clauses of a statement refer to the column names from before the statement.
-        before = {each.new.lower(): each for each in columns}
+        before = {each.new_name.lower(): each for each in columns}
         placed: list[tuple[ColumnHistory, str | None]] = []
-        for change in _effective_column_changes(
+        for change in _filter_applied_column_changes(
             step, before, seen if names is None else None, guess
         ):
-            column = before.get(change.old.lower())
+            column = before.get(change.old_name.lower())
             # MariaDB lets a statement MODIFY a column that the same statement adds.
-            if column is None and change.old == change.new:
+            if column is None and change.old_name == change.new_name:
                 column = next(
-                    (it for it, _ in placed if it.new.lower() == change.old.lower()), None
+                    (it for it, _ in placed if it.new_name.lower() == change.old_name.lower()), None
                 )
             if column is None:
-                columns.append(column := ColumnHistory(change.old, change.new))
-            column.new = change.new
-            if change.spec:
-                column.specs.append((step, change.spec))
-            after = change.spec.after if change.spec else None
-            if after is not None or not change.new:
-                column.displaced_by = step
-            if after is not None or not change.old:
+                columns.append(column := ColumnHistory(change.old_name, change.new_name))
+            column.new_name = change.new_name
+            if change.new_definition:
+                column.definitions_by_statement.append((step, change.new_definition))
+            after = change.new_definition.after_column if change.new_definition else None
+            if after is not None or not change.new_name:
+                column.moved_or_dropped_by = step
+            if after is not None or not change.old_name:
                 placed.append((column, after))
-            seen |= {change.old.lower(), change.new.lower()}
+            seen |= {change.old_name.lower(), change.new_name.lower()}
         for column, after in placed:
             columns.remove(column)
-            places = {"": 0} | {it.new.lower(): at for at, it in enumerate(columns, 1) if it.new}
+            places = {"": 0} | {
+                it.new_name.lower(): at for at, it in enumerate(columns, 1) if it.new_name
+            }
             end = len(columns)
             columns.insert(end if after is None else places.get(after.lower(), end), column)
-        dropped += [each for each in columns if not each.new]
-        columns = [each for each in columns if each.new]
+        dropped += [each for each in columns if not each.new_name]
+        columns = [each for each in columns if each.new_name]
     return columns + dropped
 
 
-def _effective_column_changes(
-    step: Step, before: Mapping[str, ColumnHistory], seen: set[str] | None, guess: Iterator[bool]
+def _filter_applied_column_changes(
+    step: LoggedDdlStatement,
+    before: Mapping[str, ColumnHistory],
+    seen: set[str] | None,
+    guess: Iterator[bool],
 ) -> Iterator[ColumnChange]:
     for change in step.alteration.columns:
-        name = (change.old or change.new).lower()
+        name = (change.old_name or change.new_name).lower()
         if not change.is_conditional:
             yield change
         elif seen is None or name in seen:
-            if (name in before) == bool(change.old):
+            if (name in before) == bool(change.old_name):
                 yield change
         elif next(guess, True):
             yield change
 
 
-def final_column_specs(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
+def final_column_definitions(
+    steps: Sequence[LoggedDdlStatement], *, is_whole: bool
+) -> list[ColumnSpec]:
     """Return the name and definition that each column has after all the DDL statements `steps`.
     Columns that none of the statements defines are left out.
 
@@ -120,19 +134,21 @@ def final_column_specs(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnS
     """
     charsets, charset = {}, ""
     for step in steps:
-        charset = charsets[step.point] = step.alteration.charset or charset
-    converted = max((step.point for step in steps if step.alteration.converts), default=-1)
+        charset = charsets[step.history_position] = step.alteration.charset or charset
+    converted = max(
+        (step.history_position for step in steps if step.alteration.converts_charset), default=-1
+    )
     return [
         replace(
             spec,
-            name=column.new,
+            name=column.new_name,
             charset=charsets[converted]
-            if step.point <= converted and spec.charset != "binary"
-            else spec.charset or charsets[step.point],
+            if step.history_position <= converted and spec.charset != "binary"
+            else spec.charset or charsets[step.history_position],
         )
         for column in trace_column_changes(steps, () if is_whole else None)
-        for step, spec in column.specs[-1:]
-        if column.new
+        for step, spec in column.definitions_by_statement[-1:]
+        if column.new_name
     ]
 
 
@@ -141,12 +157,12 @@ class ShadowCopy:
     """The shadow table of an online schema change, which has replaced the original table."""
 
     shadow: Table
-    created: int
+    create_table_position: int
     """The index, in the DDL history, of the CREATE TABLE statement that created the shadow
     table.
     """
-    swap: Step
-    is_by_tool: bool
+    swap_statement: LoggedDdlStatement
+    is_made_by_known_tool: bool
     """Whether the binlog shows that a known online schema change tool, such as gh-ost, made the
     copy. Such tools copy values unchanged.
     """
@@ -157,53 +173,55 @@ class SchemaHistory:
     """The schema history of a table. `table` is its name at the end, or None if it was dropped."""
 
     table: Table | None
-    names: tuple[Table, ...] = ()
-    copies: tuple[ShadowCopy, ...] = ()
+    table_names: tuple[Table, ...] = ()
+    shadow_copies: tuple[ShadowCopy, ...] = ()
     """The shadow tables of online schema changes that replaced the table. The DDL statements on
     these shadow tables count as part of the table's own history.
     """
-    namesakes: tuple[tuple[Step, Table], ...] = ()
+    tables_reusing_name: tuple[tuple[LoggedDdlStatement, Table], ...] = ()
     """The other tables that took over a name that this table had before. Each item has the DDL
     statement that reused the name, and the other table's name at the end of the history.
     """
-    steps: tuple[Step, ...] = ()
-    doubts: tuple[str, ...] = ()
+    steps: tuple[LoggedDdlStatement, ...] = ()
+    row_change_reasons: tuple[str, ...] = ()
     """Reasons why DDL may have changed the table's rows, each as a phrase to follow the table's
     name.
     """
-    needs_earlier: bool = False
+    needs_older_ddl: bool = False
     """Whether reading older DDL might reveal a former column definition, or the creation of a table
     copy, that this history lacks.
     """
-    former: tuple[ColumnSpec, ...] | None = None
+    initial_columns: tuple[ColumnSpec, ...] | None = None
     """The definitions of all of the table's columns at the start of this DDL history, or None if
     the table's CREATE TABLE is not known.
     """
-    known: Mapping[str, ColumnSpec] = field(default_factory=dict)
+    known_initial_columns: Mapping[str, ColumnSpec] = field(default_factory=dict)
     """The known column definitions at the start of this DDL history, keyed by lower-case column
     name. Columns that no logged DDL defines are missing.
     """
 
     @property
-    def shadows(self) -> tuple[Table, ...]:
+    def shadow_table_names(self) -> tuple[Table, ...]:
         """The names of the shadow tables that replaced the table."""
-        return tuple(dict.fromkeys(copy.shadow for copy in self.copies))
+        return tuple(dict.fromkeys(copy.shadow for copy in self.shadow_copies))
 
     @property
     def changes_columns(self) -> bool:
-        return any(step.alteration.columns or step.alteration.converts for step in self.steps)
+        return any(
+            step.alteration.columns or step.alteration.converts_charset for step in self.steps
+        )
 
-    def column(self, name: str) -> str | None:
+    def final_column_name(self, name: str) -> str | None:
         """Return a column's name at the end of the history, or None if the column was dropped."""
         found = (
-            each.new
+            each.new_name
             for each in trace_column_changes(self.steps)
-            if each.old.lower() == name.lower()
+            if each.old_name.lower() == name.lower()
         )
         return next(found, name) or None
 
-    def columns(self, names: Sequence[str]) -> list[str]:
+    def final_column_names(self, names: Sequence[str]) -> list[str]:
         """Return the names of all columns at the end of the history, given their names at the
         start.
         """
-        return [each.new for each in trace_column_changes(self.steps, names) if each.new]
+        return [each.new_name for each in trace_column_changes(self.steps, names) if each.new_name]

@@ -4,7 +4,11 @@ from collections.abc import Container
 from enum import IntEnum, auto
 from typing import Final
 
-from kingbus.statements.reader import Name, StatementReader, unreadable
+from kingbus.statements.reader import (
+    ParsedTableName,
+    StatementReader,
+    make_unparsable_statement_error,
+)
 
 ALL_TABLES: Final = "*"
 """The table name that stands for all tables, used if a statement changes a whole schema."""
@@ -12,7 +16,7 @@ STORED_PROGRAM_KINDS: Final = frozenset(
     {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
 )
 """The kinds of objects that contain SQL: views and stored programs."""
-SERVER_OBJECTS: Final = frozenset(
+SERVER_WIDE_OBJECT_KINDS: Final = frozenset(
     {"USER", "ROLE", "SERVER", "INSTANCE", "RESOURCE", "REFERENCE", "MASKING"}
     | {"TABLESPACE", "LOGFILE"}
 )
@@ -33,7 +37,10 @@ _ROUTINE_CALLING_VERBS: Final = frozenset({"SELECT", "DO", "CALL"})
 _ADMINISTRATIVE_VERBS: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"})
 _TABLE_LIKE_OBJECT_KINDS: Final = frozenset({"TABLE", "VIEW", "SEQUENCE"})
 _DDL_OBJECT_KINDS: Final = (
-    _TABLE_LIKE_OBJECT_KINDS | STORED_PROGRAM_KINDS | SERVER_OBJECTS | {"INDEX", "DATABASE"}
+    _TABLE_LIKE_OBJECT_KINDS
+    | STORED_PROGRAM_KINDS
+    | SERVER_WIDE_OBJECT_KINDS
+    | {"INDEX", "DATABASE"}
 )
 _OBJECT_KIND_SYNONYMS: Final = {"TABLES": "TABLE", "SCHEMA": "DATABASE"}
 _DDL_OPTION_KEYWORDS: Final = (
@@ -44,7 +51,7 @@ _PROGRAM_OPTIONS: Final = frozenset(
     {"DEFINER", "ALGORITHM", "SQL", "AGGREGATE", "JSON", "MATERIALIZED"}
 )
 _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
-_UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
+_UNRESERVED_DATABASE_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
 """The options of ALTER DATABASE that are not reserved words, and so can also be the database's
 name. Such a word is the name if another option follows, as in `ALTER DATABASE comment CHARSET
 utf8`.
@@ -61,12 +68,12 @@ _KEYWORDS_ENDING_FROM_CLAUSE: Final = _KEYWORDS_ENDING_TABLE_LIST | {
 column.
 """
 _DERIVED_TABLE_KEYWORDS: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
-_TOKENS_AFTER_TABLE_NAME: Final = frozenset({",", "UPDATE", "DROP"})
+_TABLE_LIST_STOP_TOKENS: Final = frozenset({",", "UPDATE", "DROP"})
 _JOIN_KEYWORDS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
 _SUBQUERY_START_KEYWORDS: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
 
 
-class Effect(IntEnum):
+class StatementEffect(IntEnum):
     """What a statement does to its tables. A greater value means that the statement may do more."""
 
     NONE = auto()
@@ -85,7 +92,7 @@ class Effect(IntEnum):
     """The statement could not be parsed, so it may do anything to any table."""
 
 
-class Parser:
+class StatementParser:
     """Parses one SQL statement from the binlog to find its verb, the kind of object, and the tables
     that the statement changes.
 
@@ -96,16 +103,16 @@ class Parser:
     def __init__(self, reader: StatementReader) -> None:
         self.verb = self.object = self.label = ""
         self.options: set[str] = set()
-        self.names: list[Name] = []
-        self.renames: list[tuple[Name, Name]] = []
-        self.subject: Name | None = None
+        self.names: list[ParsedTableName] = []
+        self.renames: list[tuple[ParsedTableName, ParsedTableName]] = []
+        self.subject: ParsedTableName | None = None
         self.drops_constraint = False
         self._reader = reader
         # This set holds the names of the statement's common table expressions.
         self._common: set[str] = set()
         self._depth = 0  # This counter is the number of open parentheses in a list of tables.
 
-    def effect(self) -> Effect:
+    def parse_and_classify(self) -> StatementEffect:
         """Parse as much of the SQL statement as is needed to classify it, and return whether it
         writes rows, alters tables, or has another effect.
         """
@@ -121,29 +128,31 @@ class Parser:
                     may_return=verb == "DELETE" and self._read_delete_up_to_from()
                 )
             case "TRUNCATE":
-                self.object = reader.take("TABLE") or "TABLE"
+                self.object = reader.consume_if_any("TABLE") or "TABLE"
                 self._read_table_name()
-                return Effect.EMPTIES
+                return StatementEffect.EMPTIES
             case "CREATE" | "ALTER" | "DROP" | "RENAME" | "OPTIMIZE" | "ANALYZE" | "REPAIR":
                 return self._parse_ddl_statement()
             case _:
                 return self._parse_tableless_statement()
-        return Effect.WRITES if self.names else Effect.UNREADABLE
+        return StatementEffect.WRITES if self.names else StatementEffect.UNREADABLE
 
-    def _parse_tableless_statement(self) -> Effect:
+    def _parse_tableless_statement(self) -> StatementEffect:
         reader, verb = self._reader, self.verb
-        if verb in _ROUTINE_CALLING_VERBS or (verb == "BEGIN" and reader.take("NOT")):
-            return Effect.CALLS
-        if verb in _ADMINISTRATIVE_VERBS or (verb == "SET" and reader.take("PASSWORD", "DEFAULT")):
-            return Effect.ADMINISTERS
-        if verb == "SAVEPOINT" or (verb == "ROLLBACK" and reader.take("TO")):
+        if verb in _ROUTINE_CALLING_VERBS or (verb == "BEGIN" and reader.consume_if_any("NOT")):
+            return StatementEffect.CALLS
+        if verb in _ADMINISTRATIVE_VERBS or (
+            verb == "SET" and reader.consume_if_any("PASSWORD", "DEFAULT")
+        ):
+            return StatementEffect.ADMINISTERS
+        if verb == "SAVEPOINT" or (verb == "ROLLBACK" and reader.consume_if_any("TO")):
             self.object, self.label = "SAVEPOINT", reader.identifier()
         elif verb == "XA":
             self.object, start = reader.advance(), reader.index
-            while reader.key() != "ONE" and reader.has_more_tokens:
+            while reader.peek_keyword() != "ONE" and reader.has_more_tokens:
                 reader.advance()
             self.label = reader.text(start, reader.index).decode(errors="replace")
-        return Effect.NONE if verb in _NON_MODIFYING_VERBS else Effect.UNREADABLE
+        return StatementEffect.NONE if verb in _NON_MODIFYING_VERBS else StatementEffect.UNREADABLE
 
     def _advance(self) -> str:
         """Consume the next token, and return its upper-case keyword or punctuation mark. After `@`,
@@ -155,7 +164,7 @@ class Parser:
         return key
 
     def _skip_keywords(self, *keys: str) -> None:
-        while self._reader.take(*keys):
+        while self._reader.consume_if_any(*keys):
             pass
 
     def _skip_to_keyword(self, keys: Container[str]) -> str:
@@ -171,17 +180,17 @@ class Parser:
         return ""
 
     def _read_if_exists(self) -> None:
-        if self._reader.condition():
+        if self._reader.consume_if_exists_clause():
             self.options.add("EXISTS")
 
-    def _read_table_name(self, database: str = "") -> Name:
+    def _read_table_name(self, database: str = "") -> ParsedTableName:
         self.names.append(self._reader.name(database))
         return self.names[-1]
 
     def _read_verb(self) -> str:
         """Read the statement's verb, skipping wrappers such as SET STATEMENT, EXPLAIN and WITH."""
         reader = self._reader
-        while reader.take_all("SET", "STATEMENT"):
+        while reader.consume_if_sequence("SET", "STATEMENT"):
             reader.skip_past("FOR")
         if reader.has_more_tokens:
             # The verb is "?" if the statement starts with a quoted name or a value.
@@ -189,12 +198,12 @@ class Parser:
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
             # ANALYZE and EXPLAIN appear in the binlog only if they really ran the statement that
             # they measure, so continue with that inner statement's verb.
-            reader.take("ANALYZE")
-            if reader.take_all("FORMAT", "="):
+            reader.consume_if_any("ANALYZE")
+            if reader.consume_if_sequence("FORMAT", "="):
                 reader.advance()
-            self.verb = reader.take(*_DML_VERBS, "WITH") or self.verb
+            self.verb = reader.consume_if_any(*_DML_VERBS, "WITH") or self.verb
         if self.verb == "WITH":
-            reader.take("RECURSIVE")
+            reader.consume_if_any("RECURSIVE")
             found = ","
             while found == ",":
                 self._common.add(reader.identifier().casefold())
@@ -207,7 +216,7 @@ class Parser:
         FROM.
         """
         self._skip_keywords(*_DML_MODIFIER_KEYWORDS, "QUICK", "HISTORY")
-        is_next = self._reader.key() == "FROM"
+        is_next = self._reader.peek_keyword() == "FROM"
         self._skip_to_keyword({"FROM"})
         return is_next
 
@@ -223,7 +232,7 @@ class Parser:
         self.names += self._read_table_factor()
         is_joined = False
         while reader.has_more_tokens and (
-            self._depth or reader.key() not in _KEYWORDS_ENDING_TABLE_LIST
+            self._depth or reader.peek_keyword() not in _KEYWORDS_ENDING_TABLE_LIST
         ):
             key = self._advance()
             if key == "RETURNING" and may_return:
@@ -245,53 +254,55 @@ class Parser:
                 is_joined |= key in _JOIN_KEYWORDS
                 self.names += self._read_table_factor()
 
-    def _read_table_factor(self) -> list[Name]:
+    def _read_table_factor(self) -> list[ParsedTableName]:
         """Read the table that begins an element of a table list. Return no name for a derived
         table.
         """
         reader = self._reader
-        while opening := reader.take("(", "{"):
+        while opening := reader.consume_if_any("(", "{"):
             if opening == "{":
                 reader.advance()  # Skip the OJ of ODBC's outer join syntax.
                 continue
             self._depth += 1
-            if reader.key() in _SUBQUERY_START_KEYWORDS:
+            if reader.peek_keyword() in _SUBQUERY_START_KEYWORDS:
                 self._skip_to_closing_parenthesis()
                 return []
-        if not reader.next_is_identifier and reader.key() != ".":
+        if not reader.next_is_identifier and reader.peek_keyword() != ".":
             return []
         name = reader.name()
-        is_common = len(name.parts) == 1 and name.table.casefold() in self._common
+        is_common = len(name.raw_name_parts) == 1 and name.table.casefold() in self._common
         # A name before a parenthesis is not a table, as in LATERAL (…) or JSON_TABLE(…).
-        return [] if is_common or reader.key() == "(" else [name]
+        return [] if is_common or reader.peek_keyword() == "(" else [name]
 
     def _skip_to_closing_parenthesis(self) -> None:
         self._skip_to_keyword({")"})
         self._depth -= 1
 
-    def sources(self, *, may_nest: bool) -> list[Name]:
+    def find_tables_read(self, *, may_nest: bool) -> list[ParsedTableName]:
         """Return the names that follow FROM, JOIN, LIKE and TABLE in the statement.
 
         Unless `may_nest` says that there may be a subquery, an INSERT is read only up to its
         VALUES.
         """
-        reader, names = self._reader, list[Name]()
-        is_dml = reader.key() in _DML_VERBS
+        reader, names = self._reader, list[ParsedTableName]()
+        is_dml = reader.peek_keyword() in _DML_VERBS
         # In DDL, the first TABLE keyword introduces the table being defined. Only a later TABLE
         # keyword introduces a table that the statement reads.
         has_own_table = is_dml
         in_list, is_next = [False], False
-        while reader.has_more_tokens and not (is_dml and not may_nest and reader.key() == "VALUES"):
+        while reader.has_more_tokens and not (
+            is_dml and not may_nest and reader.peek_keyword() == "VALUES"
+        ):
             if (
                 is_next
                 and reader.next_is_identifier
-                and reader.key() not in _SUBQUERY_START_KEYWORDS
+                and reader.peek_keyword() not in _SUBQUERY_START_KEYWORDS
             ):
                 names.append(reader.name())
                 is_next = False
-            elif reader.take("("):
+            elif reader.consume_if_any("("):
                 in_list.append(is_next)
-            elif not reader.take_all("{", "OJ"):
+            elif not reader.consume_if_sequence("{", "OJ"):
                 key = self._advance()
                 if key == ")" and len(in_list) > 1:
                     in_list.pop()
@@ -302,14 +313,14 @@ class Parser:
                     is_next, has_own_table = has_own_table, True
         return names
 
-    def _parse_ddl_statement(self) -> Effect:
+    def _parse_ddl_statement(self) -> StatementEffect:
         verb, what, options = self.verb, self._read_object_kind(), self.options
         replaces, is_of_indexes = "REPLACE" in options, False
         if verb == "RENAME" and what not in {"TABLE", "USER"}:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         self._read_if_exists()
         if what == "DATABASE":
-            self._read_database_name(is_emptied=verb == "DROP" or replaces)
+            self._parse_database_name(is_emptied=verb == "DROP" or replaces)
         elif what == "INDEX":
             self._reader.skip_past("ON")
             self._read_table_name()
@@ -326,7 +337,7 @@ class Parser:
             # In ANALYZE TABLE, UPDATE and DROP introduce the columns of a histogram.
             while (
                 verb not in {"CREATE", "ALTER"}
-                and self._skip_to_keyword(_TOKENS_AFTER_TABLE_NAME) == ","
+                and self._skip_to_keyword(_TABLE_LIST_STOP_TOKENS) == ","
             ):
                 self._read_table_name()
         elif what in STORED_PROGRAM_KINDS:
@@ -337,18 +348,22 @@ class Parser:
                 # The table is in the trigger's schema, not in the current schema.
                 self._read_table_name(self.subject.db)
         if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
-            return Effect.ADMINISTERS
+            return StatementEffect.ADMINISTERS
         keeps_rows = {
             "CREATE": not replaces or what not in {"TABLE", "SEQUENCE", "DATABASE"},
             "ALTER": is_of_indexes or what == "DATABASE",
             "DROP": what in {"VIEW", "INDEX", "TRIGGER"},
         }
-        return Effect.DEFINES if keeps_rows.get(verb) or "TEMPORARY" in options else Effect.ALTERS
+        return (
+            StatementEffect.DEFINES
+            if keeps_rows.get(verb) or "TEMPORARY" in options
+            else StatementEffect.ALTERS
+        )
 
     def _read_object_kind(self) -> str:
         """Read the options after the verb, and return the kind of object, such as TABLE or VIEW."""
         reader = self._reader
-        while option := reader.take(*_DDL_OPTION_KEYWORDS):
+        while option := reader.consume_if_any(*_DDL_OPTION_KEYWORDS):
             self.options.add(option)
         key = reader.advance()
         if key in _PROGRAM_OPTIONS:
@@ -357,48 +372,54 @@ class Parser:
                     reader.advance()
         key = _OBJECT_KIND_SYNONYMS.get(key, key)
         if key not in _DDL_OBJECT_KINDS:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         self.object = key
-        if key == "PACKAGE" and reader.key() == "BODY" and reader.key(1) not in {"AS", "IS"}:
+        if (
+            key == "PACKAGE"
+            and reader.peek_keyword() == "BODY"
+            and reader.peek_keyword(1) not in {"AS", "IS"}
+        ):
             reader.advance()
         return key
 
-    def _read_database_name(self, *, is_emptied: bool) -> None:
+    def _parse_database_name(self, *, is_emptied: bool) -> None:
         reader = self._reader
         is_current = self.verb == "ALTER" and (
-            reader.key() in _DATABASE_OPTIONS
+            reader.peek_keyword() in _DATABASE_OPTIONS
             or (
-                reader.key() in _UNRESERVED_OPTIONS
-                and reader.key(1) not in _DATABASE_OPTIONS | _UNRESERVED_OPTIONS
+                reader.peek_keyword() in _UNRESERVED_DATABASE_OPTIONS
+                and reader.peek_keyword(1) not in _DATABASE_OPTIONS | _UNRESERVED_DATABASE_OPTIONS
             )
         )
-        self.subject = Name(reader.database if is_current else reader.identifier(), ALL_TABLES)
+        self.subject = ParsedTableName(
+            reader.database if is_current else reader.identifier(), ALL_TABLES
+        )
         if is_emptied:
             self.names.append(self.subject)
 
     def _read_rename_pairs(self) -> None:
         reader = self._reader
-        while not self.renames or reader.take(","):
+        while not self.renames or reader.consume_if_any(","):
             old = self._read_table_name()
             reader.skip_wait_clause()
             reader.expect("TO")
             self.renames.append((old, self._read_table_name()))
         if reader.has_more_tokens:
-            raise unreadable()
+            raise make_unparsable_statement_error()
 
-    def _read_alter_table_clauses(self, table: Name) -> bool:
+    def _read_alter_table_clauses(self, table: ParsedTableName) -> bool:
         """Read the rest of an ALTER TABLE, and return whether it only changes indexes or adds
         partitions.
         """
         reader, keeps_rest = self._reader, True
         reader.skip_wait_clause()
         while reader.has_more_tokens:
-            first, second = reader.key(), reader.key(1)
-            if reader.take_all("REORGANIZE", "PARTITION"):
+            first, second = reader.peek_keyword(), reader.peek_keyword(1)
+            if reader.consume_if_sequence("REORGANIZE", "PARTITION"):
                 # New RANGE partitions must cover the old ranges. New LIST partitions need not, and
                 # then rows are lost.
                 self._skip_to_keyword({"INTO"})
-                keeps_rest &= (reader.key(3), reader.key(4)) == ("VALUES", "LESS")
+                keeps_rest &= (reader.peek_keyword(3), reader.peek_keyword(4)) == ("VALUES", "LESS")
             else:
                 keeps_rest &= (
                     first in {"ALGORITHM", "LOCK"}
@@ -410,12 +431,12 @@ class Parser:
                 "",
             }:
                 if word == "DROP":
-                    self.drops_constraint |= reader.key() in {"FOREIGN", "CONSTRAINT"}
+                    self.drops_constraint |= reader.peek_keyword() in {"FOREIGN", "CONSTRAINT"}
                 # Record the table of an EXCHANGE PARTITION clause, because it exchanges its rows
                 # with a partition.
                 elif word == "TABLE":
                     self._read_table_name()
-                elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
+                elif reader.peek_keyword() not in {"COLUMN", "INDEX", "KEY"}:
                     self._skip_keywords("TO", "AS", "=")
                     self.renames.append((table, self._read_table_name()))
         return keeps_rest

@@ -43,7 +43,7 @@ _NORMALIZATION_RULES: Final = tuple(
 order. They remove quotes, optional words such as IF EXISTS, and all spaces except those between
 words.
 """
-_REWRITTEN_WORDS: Final = frozenset({"table", "tables", "database", "schema"})
+_KEYWORDS_WITH_SYNONYMS: Final = frozenset({"table", "tables", "database", "schema"})
 _OPTIONAL_SCHEMA_REGEX: Final = r"(?:[\w$-]++\.)?"
 _QUOTE_CHARACTERS: Final = ("`", "'", '"')
 
@@ -72,9 +72,9 @@ class SearchPhrase:
         words = set(_SQL_WORD_PATTERN.findall(needed)) & set(
             _SQL_WORD_PATTERN.findall(text.lower())
         )
-        self.words = sorted(filter(str.isascii, words - _REWRITTEN_WORDS))
+        self.words = sorted(filter(str.isascii, words - _KEYWORDS_WITH_SYNONYMS))
 
-    def is_in(self, statement: str, schema: str) -> bool:
+    def matches_statement(self, statement: str, schema: str) -> bool:
         """Tell whether the phrase occurs in a statement that ran with `schema` as its default
         schema.
         """
@@ -120,7 +120,7 @@ class SearchPhrase:
             (typed, table)
             for typed in self._dropped
             for table in logged
-            if Table(typed.schema or table.schema, typed.name).meets(table)
+            if Table(typed.schema or table.schema, typed.name).may_be_same_table(table)
         ]
         return bool(pairs) and (
             {typed for typed, _ in pairs} == set(self._dropped)
@@ -129,7 +129,7 @@ class SearchPhrase:
 
 
 @lru_cache(maxsize=16)
-def phrase_of(text: str) -> SearchPhrase:
+def get_cached_search_phrase(text: str) -> SearchPhrase:
     """Return the `SearchPhrase` for a text, cached because a search needs it for each
     transaction.
     """
@@ -146,5 +146,5 @@ def _dropped_object_kind(statement: Statement) -> tuple[str, bool] | None:
     """For a DROP of tables, views or sequences, return the kind and whether it is TEMPORARY; else
     None.
     """
-    is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "VIEW", "SEQUENCE"}
-    return (statement.object, "TEMPORARY" in statement.options) if is_drop else None
+    is_drop = statement.verb == "DROP" and statement.object_kind in {"TABLE", "VIEW", "SEQUENCE"}
+    return (statement.object_kind, "TEMPORARY" in statement.modifier_keywords) if is_drop else None

@@ -3,19 +3,21 @@
 import re
 from typing import Final
 
-from kingbus.statements.reach import reach_of
+from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.reader import (
-    UTF8,
-    Dialect,
+    UTF8MB4_COLLATION_ID,
     RefusedStatementError,
+    SqlDialect,
     StatementReader,
     without_comments,
 )
 from kingbus.statements.statement import Table, read_statement
 
-_PROGRAM_BODY_DIALECT: Final = Dialect(sql_mode=0, charset=UTF8, reads_bodies=True)
+_PROGRAM_BODY_DIALECT: Final = SqlDialect(
+    sql_mode=0, charset=UTF8MB4_COLLATION_ID, allows_multiple_statements=True
+)
 _WRITING_KEYWORDS: Final = frozenset({"INSERT", "UPDATE", "DELETE", "REPLACE", "CALL"})
-_HARMLESS_CALL_KEYWORDS: Final = frozenset(
+_READ_ONLY_FUNCTIONS_AND_KEYWORDS: Final = frozenset(
     {"IF", "ELSEIF", "AND", "OR", "NOT", "IN", "IFNULL", "COALESCE", "CONCAT", "LOWER", "UPPER"}
     | {"TRIM", "LENGTH", "NOW", "UUID", "ROUND", "ABS", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP"}
 )
@@ -80,20 +82,20 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
         # may be inside a string.
         for start in starts:
             statement = read_statement(piece[start:], schema)
-            reach = reach_of(statement)
-            if reach.is_unknown or reach.functions:
+            reach = find_referenced_objects(statement)
+            if reach.is_incomplete or reach.functions:
                 return None
-            tables.update(statement.tables, reach.sources)
+            tables.update(statement.tables, reach.tables_read)
     return tables
 
 
 def _tokens_may_write(reader: StatementReader) -> bool:
     previous = ""
     while reader.has_more_tokens:
-        is_call = reader.next_is_identifier and reader.key(1) == "("
+        is_call = reader.next_is_identifier and reader.peek_keyword(1) == "("
         key = reader.advance()
         if key in _WRITING_KEYWORDS or (
-            is_call and (key not in _HARMLESS_CALL_KEYWORDS or previous == ".")
+            is_call and (key not in _READ_ONLY_FUNCTIONS_AND_KEYWORDS or previous == ".")
         ):
             return True
         previous = key

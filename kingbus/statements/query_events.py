@@ -14,9 +14,9 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     LOAD_QUERY_EXTRA_BYTES,
-    QUERY_POST_HEADER,
     QUERY_SCHEMA_LENGTH_OFFSET,
     QUERY_STATUS_LENGTH_OFFSET,
+    QUERY_STATUS_VARS_OFFSET,
     status_variable_offsets,
 )
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, BytesLike
@@ -27,9 +27,9 @@ STATEMENT_TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
 _TIME_ZONE, _MICROSECONDS, _MICROSECONDS_MARIADB = 5, 13, 128
 _GTID_FLAGS_STATUS_CODE: Final = 130
-_START_OR_ROLLBACK_ALTER: Final = 2 | 8
-_CHARSETS_BYTES: Final = 6
-_ANY_DATABASE_STATUS_VARIABLE: Final = bytes((_DATABASES, 254))
+_TWO_PHASE_ALTER_FLAGS: Final = 2 | 8
+_CHARSET_STATUS_VARIABLE_BYTES: Final = 6
+_UNKNOWN_DATABASES_STATUS_VARIABLE: Final = bytes((_DATABASES, 254))
 """The QUERY event status variable with which MySQL says that a statement updated too many databases
 to list. It is written in place of the real list to hide database names, and makes a parallel
 replica apply the statement on its own.
@@ -62,25 +62,25 @@ _TRANSACTION_BOUNDARY_PATTERN: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Query:
+class QueryEvent:
     """A QUERY, QUERY_COMPRESSED or EXECUTE_LOAD_QUERY event. The last kind cannot be encoded
     again.
     """
 
-    head: bytes
-    status: bytes
+    header_and_post_header: bytes
+    status_variables: bytes
     database: bytes
     stored_text: bytes
 
     @classmethod
-    def decode(cls, event: BytesLike) -> "Query":
+    def decode(cls, event: BytesLike) -> "QueryEvent":
         """Split an event into its parts. Raises MalformedEventError."""
-        if len(event) <= QUERY_POST_HEADER:
+        if len(event) <= QUERY_STATUS_VARS_OFFSET:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         is_load = event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY
-        status = QUERY_POST_HEADER + (LOAD_QUERY_EXTRA_BYTES if is_load else 0)
+        status = QUERY_STATUS_VARS_OFFSET + (LOAD_QUERY_EXTRA_BYTES if is_load else 0)
         database = status + int.from_bytes(
-            event[QUERY_STATUS_LENGTH_OFFSET:QUERY_POST_HEADER], "little"
+            event[QUERY_STATUS_LENGTH_OFFSET:QUERY_STATUS_VARS_OFFSET], "little"
         )
         text = database + event[QUERY_SCHEMA_LENGTH_OFFSET] + 1
         if text > len(event):
@@ -90,7 +90,7 @@ class Query:
 
     @property
     def _is_compressed(self) -> bool:
-        return self.head[EVENT_TYPE_OFFSET] == EventType.QUERY_COMPRESSED
+        return self.header_and_post_header[EVENT_TYPE_OFFSET] == EventType.QUERY_COMPRESSED
 
     def text(self) -> bytes:
         """Return the statement's text, decompressed if necessary. Raises MalformedEventError."""
@@ -105,14 +105,14 @@ class Query:
         """Whether the statement was logged with an error code, which a replica expects to get
         too.
         """
-        return any(self.head[QUERY_SCHEMA_LENGTH_OFFSET + 1 : QUERY_STATUS_LENGTH_OFFSET])
+        return any(
+            self.header_and_post_header[QUERY_SCHEMA_LENGTH_OFFSET + 1 : QUERY_STATUS_LENGTH_OFFSET]
+        )
 
     @property
-    def is_unfinished(self) -> bool:
+    def is_uncommitted_alter(self) -> bool:
         """Whether the event starts or rolls back an ALTER that MariaDB logs in two phases."""
-        return bool(
-            self._read_status_integer(_GTID_FLAGS_STATUS_CODE, 1) & _START_OR_ROLLBACK_ALTER
-        )
+        return bool(self._read_status_integer(_GTID_FLAGS_STATUS_CODE, 1) & _TWO_PHASE_ALTER_FLAGS)
 
     @property
     def sql_mode(self) -> int:
@@ -128,8 +128,12 @@ class Query:
         """The session's time zone as the Query event records it. The value is empty unless the
         statement has used the time zone.
         """
-        at = status_variable_offsets(self.status).get(_TIME_ZONE)
-        return b"" if at is None else self.status[at + 1 : at + 1 + self.status[at]]
+        at = status_variable_offsets(self.status_variables).get(_TIME_ZONE)
+        return (
+            b""
+            if at is None
+            else self.status_variables[at + 1 : at + 1 + self.status_variables[at]]
+        )
 
     @property
     def microseconds(self) -> int:
@@ -141,22 +145,25 @@ class Query:
         )
 
     @property
-    def opened_databases(self) -> tuple[str, ...]:
+    def accessed_databases(self) -> tuple[str, ...]:
         """The databases that the statement accessed, including through triggers, views and
         functions, as MySQL lists them in the QUERY event.
 
         The result is empty if that is unknown: MariaDB writes no such list, and MySQL omits the
         list if the parent table of a foreign key is involved.
         """
-        at = status_variable_offsets(self.status).get(_DATABASES)
-        if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE_STATUS_VARIABLE[1:]}:
+        at = status_variable_offsets(self.status_variables).get(_DATABASES)
+        if at is None or self.status_variables[at : at + 1] in {
+            b"",
+            _UNKNOWN_DATABASES_STATUS_VARIABLE[1:],
+        }:
             return ()
-        *names, _ = self.status[at + 1 :].split(b"\0", self.status[at])
-        if len(names) != self.status[at] or not all(names):
+        *names, _ = self.status_variables[at + 1 :].split(b"\0", self.status_variables[at])
+        if len(names) != self.status_variables[at] or not all(names):
             return ()
         return tuple(name.decode(errors="surrogateescape") for name in names)
 
-    def was_not_run(self, server_version: str) -> bool:
+    def was_logged_without_executing(self, server_version: str) -> bool:
         """Return whether MySQL 5.6 or 5.7 generated this statement for the binlog without executing
         it, like the DELETE that empties a MEMORY table after a restart.
 
@@ -166,24 +173,27 @@ class Query:
         """
         if parse_server_version(server_version).series not in {(5, 6), (5, 7)}:
             return False
-        at = status_variable_offsets(self.status).get(_CHARSETS)
-        return at is not None and _DATABASES not in self.status[at + _CHARSETS_BYTES :]
+        at = status_variable_offsets(self.status_variables).get(_CHARSETS)
+        return (
+            at is not None
+            and _DATABASES not in self.status_variables[at + _CHARSET_STATUS_VARIABLE_BYTES :]
+        )
 
     def _read_status_integer(self, variable: int, size: int) -> int:
-        at = status_variable_offsets(self.status).get(variable)
-        return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
+        at = status_variable_offsets(self.status_variables).get(variable)
+        return 0 if at is None else int.from_bytes(self.status_variables[at : at + size], "little")
 
-    def as_frame(self, *, pads: bool) -> bytes:
+    def encode_without_names(self, *, pads: bool) -> bytes:
         """Encode this QUERY event again without its default database, its list of updated databases
         and its invoker account. With `pads`, the event is padded to its original length, so that
         binlog positions stay valid.
         """
         status = _replace_status_variable(
-            _replace_status_variable(self.status, _DATABASES, b""), _INVOKER, b""
+            _replace_status_variable(self.status_variables, _DATABASES, b""), _INVOKER, b""
         )
         return self._encode_query_event(status, b"", self.stored_text, pads=pads)
 
-    def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
+    def encode_with_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
         """Encode this QUERY event again with `database` as its default database and, unless `text`
         is None, with a new statement text.
 
@@ -195,7 +205,9 @@ class Query:
         elif self._is_compressed:
             text = b"\x84" + len(text).to_bytes(4) + zlib.compress(text)
         status = _replace_status_variable(
-            _replace_status_variable(self.status, _DATABASES, _ANY_DATABASE_STATUS_VARIABLE),
+            _replace_status_variable(
+                self.status_variables, _DATABASES, _UNKNOWN_DATABASES_STATUS_VARIABLE
+            ),
             _INVOKER,
             b"",
         )
@@ -206,9 +218,9 @@ class Query:
     ) -> bytes:
         if pads:
             text = text.ljust(len(self.stored_text))
-            room = len(self.status) + len(self.database) + len(self.stored_text)
+            room = len(self.status_variables) + len(self.database) + len(self.stored_text)
             status = status.ljust(room - len(database) - len(text), _STATUS_PADDING_BYTE)
-        head = bytearray(self.head)
+        head = bytearray(self.header_and_post_header)
         head[QUERY_SCHEMA_LENGTH_OFFSET] = len(database)
         head[QUERY_STATUS_LENGTH_OFFSET:] = len(status).to_bytes(2, "little")
         return b"".join((head, status, database, b"\0", text))
@@ -222,7 +234,7 @@ def classify_boundary_statement(text: bytes) -> TransactionBoundary:
     return TransactionBoundary(found.lastindex or 0) if found else TransactionBoundary.NONE
 
 
-def completed_xid(text: bytes) -> bytes:
+def get_completed_xa_id(text: bytes) -> bytes:
     """Return the ID of the prepared XA transaction that this statement ends, or b"" if there is
     none.
     """
@@ -248,7 +260,7 @@ def _replace_status_variable(status: bytes, variable: int, by: bytes) -> bytes:
     if variable == _INVOKER:
         end += status[start]
         end += 1 + status[end]
-    elif status[start] != _ANY_DATABASE_STATUS_VARIABLE[1]:
+    elif status[start] != _UNKNOWN_DATABASES_STATUS_VARIABLE[1]:
         for _ in range(status[start]):
             end = status.index(0, end) + 1
     return status[: start - 1] + by + status[end:]

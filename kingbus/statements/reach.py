@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.statements.built_ins import is_built_in
-from kingbus.statements.parser import Effect, Parser
+from kingbus.statements.parser import StatementEffect, StatementParser
 from kingbus.statements.reader import (
-    UTF8,
-    Dialect,
+    UTF8MB4_COLLATION_ID,
     RefusedStatementError,
+    SqlDialect,
     StatementReader,
     Token,
     possible_dialects,
@@ -24,7 +24,7 @@ from kingbus.statements.reader import (
 )
 from kingbus.statements.statement import Statement, Table, parse
 
-_UP_TO_LAST_CALL_OR_QUERY: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
+_LAST_CALL_OR_SUBQUERY_PATTERN: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
 """Matches a SQL statement up to the last place where a function call or a subquery could begin.
 Only that part needs tokenizing, which skips most rows of a long multi-row INSERT.
 """
@@ -40,33 +40,33 @@ _NO_TOKEN: Final = Token("", "", 0, 0)
 class ReferencedObjects:
     """The objects that a statement calls and reads.
 
-    `functions` lists names that may be stored functions. `sources` lists names that may be views,
-    tables, or no object at all.
+    `functions` lists names that may be stored functions. `tables_read` lists names that may be
+    views, tables, or no object at all.
     """
 
     functions: dict[Table, None] = field(default_factory=dict)
-    sources: dict[Table, None] = field(default_factory=dict)
-    is_unknown: bool = False
+    tables_read: dict[Table, None] = field(default_factory=dict)
+    is_incomplete: bool = False
     """Whether the statement's text does not reveal what it calls and reads."""
 
 
-def reach_of(statement: Statement) -> ReferencedObjects:
+def find_referenced_objects(statement: Statement) -> ReferencedObjects:
     """Find the tables and views that a SQL statement reads, and the stored functions that the
     statement may call.
 
     Only DML statements and CREATE TABLE are examined; for other statements nothing is listed.
     """
-    reach = ReferencedObjects(is_unknown=statement.has_unknown_tables)
-    is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")
-    if not reach.is_unknown and (is_creation or statement.effect is Effect.WRITES):
+    reach = ReferencedObjects(is_incomplete=statement.has_unknown_tables)
+    is_creation = (statement.verb, statement.object_kind) == ("CREATE", "TABLE")
+    if not reach.is_incomplete and (is_creation or statement.effect is StatementEffect.WRITES):
         data = statement.text.encode(errors="replace")
         try:
             for dialect in possible_dialects(
-                data, Dialect(sql_mode=statement.sql_mode, charset=UTF8)
+                data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
             ):
                 _collect_referenced_objects(data, statement.schema, dialect, reach)
         except RefusedStatementError:
-            reach.is_unknown = True
+            reach.is_incomplete = True
     return reach
 
 
@@ -82,11 +82,11 @@ def read_referenced_objects(reader: StatementReader) -> ReferencedObjects:
 
 
 def _collect_referenced_objects(
-    data: bytes, schema: str, dialect: Dialect, into: ReferencedObjects
+    data: bytes, schema: str, dialect: SqlDialect, into: ReferencedObjects
 ) -> None:
     reader = StatementReader(data, schema, dialect)
     statement = parse(reader)
-    verb, lead = statement.verb, _UP_TO_LAST_CALL_OR_QUERY.match(data)
+    verb, lead = statement.verb, _LAST_CALL_OR_SUBQUERY_PATTERN.match(data)
     if lead is None or not statement.names:
         return
     after_table = statement.names[0].end
@@ -97,7 +97,7 @@ def _collect_referenced_objects(
     for number, token in enumerate(tokenize_statement(data, dialect)):
         if token.start >= lead.end():
             break
-        key, previous = token.key, before[-1].key
+        key, previous = token.keyword_or_symbol, before[-1].keyword_or_symbol
         if key == "SELECT" or (key == "TABLE" and number >= after_table):
             may_call = has_query = True
         elif not may_call:
@@ -109,17 +109,21 @@ def _collect_referenced_objects(
         before.append(token)
     if has_query:
         reader.index = 0
-        for source in Parser(reader).sources(may_nest=True):
-            into.sources[Table(source.db, source.table)] = None
+        for source in StatementParser(reader).find_tables_read(may_nest=True):
+            into.tables_read[Table(source.db, source.table)] = None
 
 
 def _called_name_range(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
     """Return the byte range of the name before a parenthesis, if it may be a stored function's
     name.
     """
-    if name.kind not in _IDENTIFIER_TOKEN_KINDS or second.key in _TOKENS_BEFORE_ALIAS:
+    if name.kind not in _IDENTIFIER_TOKEN_KINDS or second.keyword_or_symbol in _TOKENS_BEFORE_ALIAS:
         return None
-    if second.key == ".":
+    if second.keyword_or_symbol == ".":
         return slice(first.start, name.end)
     is_spaced = opening.start > name.end
-    return None if is_built_in(name.key, is_spaced=is_spaced) else slice(name.start, name.end)
+    return (
+        None
+        if is_built_in(name.keyword_or_symbol, is_spaced=is_spaced)
+        else slice(name.start, name.end)
+    )

@@ -15,10 +15,10 @@ from kingbus.binlog import charsets
 from kingbus.errors import KingbusError
 
 ANSI_QUOTES: Final = 1 << 2
-MSSQL: Final = 1 << 10
+MSSQL_SQL_MODE: Final = 1 << 10
 """The `sql_mode` bit with which MariaDB treats `[name]` as a quoted name."""
 NO_BACKSLASH_ESCAPES: Final = 1 << 20
-UTF8: Final = 45
+UTF8MB4_COLLATION_ID: Final = 45
 
 TOKENS_MAX: Final = 150_000
 """The maximum number of SQL tokens that a `StatementReader` keeps in memory. To return to an
@@ -66,20 +66,20 @@ class RefusedStatementError(KingbusError):
     """
 
 
-def unreadable() -> RefusedStatementError:
+def make_unparsable_statement_error() -> RefusedStatementError:
     return RefusedStatementError(
         "it has a SQL statement that kingbus cannot parse to tell which tables are affected"
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Dialect:
+class SqlDialect:
     """The settings that determine how a statement is split into tokens."""
 
     sql_mode: int
     charset: int
     is_mariadb: bool = True
-    reads_bodies: bool = False
+    allows_multiple_statements: bool = False
     """Whether the text may continue after a semicolon, as the body of a stored program does.
     Otherwise any token after a semicolon is an error.
     """
@@ -88,30 +88,30 @@ class Dialect:
 class Token(NamedTuple):
     """One token of a statement, with its byte range.
 
-    `key` is a punctuation mark or a possible keyword in upper case, and is empty for all other
-    tokens.
+    `keyword_or_symbol` is a punctuation mark or a possible keyword in upper case, and is empty for
+    all other tokens.
     """
 
     kind: str
-    key: str
+    keyword_or_symbol: str
     start: int
     end: int
 
 
-class Name(NamedTuple):
+class ParsedTableName(NamedTuple):
     """A table's name in a statement, with the raw bytes of its one or two parts and its range of
     tokens.
     """
 
     db: str
     table: str
-    parts: tuple[bytes, ...] = ()
-    start: int = 0
+    raw_name_parts: tuple[bytes, ...] = ()
+    start_token_index: int = 0
     end: int = 0
 
     @property
-    def written(self) -> bytes:
-        return b".".join(self.parts)
+    def raw_qualified_name(self) -> bytes:
+        return b".".join(self.raw_name_parts)
 
 
 @functools.cache
@@ -119,8 +119,8 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
     literal, escaping = "Q(?:[^Q]++|QQ)*+Q", r"Q(?:[^Q\\]++|\\.|QQ)*+Q"
     parts = {
         "SINGLE": (literal if sql_mode & NO_BACKSLASH_ESCAPES else escaping).replace("Q", "'"),
-        "DOUBLE": (literal if sql_mode & ~MSSQL else escaping).replace("Q", '"'),
-        "BRACKETS": r"| \[(?:[^\]]++|\]\])*+\]" if sql_mode & MSSQL else "",
+        "DOUBLE": (literal if sql_mode & ~MSSQL_SQL_MODE else escaping).replace("Q", '"'),
+        "BRACKETS": r"| \[(?:[^\]]++|\]\])*+\]" if sql_mode & MSSQL_SQL_MODE else "",
         "EXECUTED": "M?!" if is_mariadb else "!",
         "LETTER": r"\w$\x80-\xff",
         "POWER": r"[eE][+-]?\d++",
@@ -139,36 +139,36 @@ def _may_contain_non_ascii_space(word: bytes, charset: int) -> bool:
     return text is None or bool(re.search(r"[\s\ufffd]", text))
 
 
-def tokenize_statement(text: bytes, dialect: Dialect) -> Iterator[Token]:
+def tokenize_statement(text: bytes, dialect: SqlDialect) -> Iterator[Token]:
     """Split a statement into tokens. Raises RefusedStatementError."""
     original = text
     if wide := _TWO_BYTE_PATTERNS_BY_CHARSET.get(charsets.codec_for_collation(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
-    mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL | NO_BACKSLASH_ESCAPES)
+    mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL_SQL_MODE | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
     for found in _token_pattern(mode, dialect.is_mariadb).finditer(text):
         kind = found.lastgroup or ""
         if kind in {"unsure", "unclosed"}:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         if kind in {"opening", "closing"}:
             if kind == "closing" and not is_in_comment:
-                raise unreadable()
+                raise make_unparsable_statement_error()
             is_in_comment = kind == "opening"
-        elif found[kind] == b";" and not dialect.reads_bodies:
+        elif found[kind] == b";" and not dialect.allows_multiple_statements:
             has_ended = True
         elif kind != "comment":
             if has_ended:
-                raise unreadable()
+                raise make_unparsable_statement_error()
             is_foreign = kind in {"word", "name"} and not found[kind].isascii()
             if is_foreign and _may_contain_non_ascii_space(
                 original[slice(*found.span(kind))], dialect.charset
             ):
-                raise unreadable()
+                raise make_unparsable_statement_error()
             key = found[kind].upper().decode("latin-1") if kind in {"word", "sign"} else ""
             yield Token(kind, key, *found.span(kind))
 
 
-def possible_dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
+def possible_dialects(text: bytes, stated: SqlDialect) -> Iterator[SqlDialect]:
     """Yield each combination of `sql_mode` and server flavor with which the source may have
     tokenized this statement, starting with the combination that the event states.
     """
@@ -178,30 +178,35 @@ def possible_dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
     # After SET STATEMENT, the event has the new `sql_mode`, but the source parsed the text with the
     # old mode.
     if b"\\" in text and _may_set_sql_mode(text, stated):
-        brackets = stated.sql_mode & MSSQL
+        brackets = stated.sql_mode & MSSQL_SQL_MODE
         for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
             yield replace(stated, sql_mode=mode | brackets)
 
 
-def logged_dialects(text: bytes, sql_mode: int, charset: int) -> Iterator[Dialect]:
+def possible_dialects_for_event(text: bytes, sql_mode: int, charset: int) -> Iterator[SqlDialect]:
     """Yield each combination of `sql_mode`, character set and server flavor with which the raw
     statement text of a QUERY event may have to be tokenized. `charset` is the client's collation
     id, or 0 if that is unknown.
     """
-    stated = Dialect(
-        sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY_COLLATION_ID} else charset
+    stated = SqlDialect(
+        sql_mode=sql_mode,
+        charset=UTF8MB4_COLLATION_ID if charset in {0, charsets.BINARY_COLLATION_ID} else charset,
     )
     yield from possible_dialects(text, stated)
     # A statement that the server generates itself can be UTF-8, whatever the client's character
     # set.
     is_foreign = not text.isascii() and charsets.codec_for_collation(charset) != "utf-8"
-    if is_foreign and text.startswith(_SERVER_GENERATED_PREFIXES) and charsets.decode(text, UTF8):
-        yield replace(stated, charset=UTF8)
+    if (
+        is_foreign
+        and text.startswith(_SERVER_GENERATED_PREFIXES)
+        and charsets.decode(text, UTF8MB4_COLLATION_ID)
+    ):
+        yield replace(stated, charset=UTF8MB4_COLLATION_ID)
 
 
-def _may_set_sql_mode(text: bytes, dialect: Dialect) -> bool:
+def _may_set_sql_mode(text: bytes, dialect: SqlDialect) -> bool:
     with suppress(RefusedStatementError):
-        is_wrapped = StatementReader(text, "", dialect).take_all("SET", "STATEMENT")
+        is_wrapped = StatementReader(text, "", dialect).consume_if_sequence("SET", "STATEMENT")
         return is_wrapped and b"sql_mode" in text.lower()
     return False
 
@@ -225,7 +230,7 @@ def without_comments(text: str) -> str:
 class StatementReader:
     """Reads a statement token by token, on demand. Any method may raise RefusedStatementError."""
 
-    def __init__(self, text: bytes, database: str, dialect: Dialect) -> None:
+    def __init__(self, text: bytes, database: str, dialect: SqlDialect) -> None:
         self.database = database
         self.dialect = dialect
         self.index = 0
@@ -258,7 +263,7 @@ class StatementReader:
         data = self.data[token.start : token.end]
         text = data.decode() if data.isascii() else charsets.decode(data, self.dialect.charset)
         if text is None:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         return text
 
     @property
@@ -271,12 +276,12 @@ class StatementReader:
         token = self._token(self.index)
         return token is not None and token.kind in {"word", "name", "quoted"}
 
-    def key(self, ahead: int = 0) -> str:
+    def peek_keyword(self, ahead: int = 0) -> str:
         """Return the upper-case keyword or punctuation mark of the token `ahead` positions after
         the next token, without consuming it. Return "" for any other token, and at the end.
         """
         token = self._token(self.index + ahead)
-        return token.key if token else ""
+        return token.keyword_or_symbol if token else ""
 
     def advance(self) -> str:
         """Consume the next token, which must exist, and return its upper-case keyword or
@@ -284,28 +289,28 @@ class StatementReader:
         """
         token = self._token(self.index)
         if token is None:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         self.index += 1
-        return token.key
+        return token.keyword_or_symbol
 
-    def take(self, *keys: str) -> str:
+    def consume_if_any(self, *keys: str) -> str:
         """Consume the next token if it is one of these upper-case keywords or punctuation marks,
         and return it. Otherwise return "".
         """
-        return self.advance() if self.key() in keys else ""
+        return self.advance() if self.peek_keyword() in keys else ""
 
-    def take_all(self, *keys: str) -> bool:
+    def consume_if_sequence(self, *keys: str) -> bool:
         """Consume the next tokens if they are exactly this sequence of upper-case keywords or
         punctuation marks, and return whether they were.
         """
-        if any(self.key(ahead) != key for ahead, key in enumerate(keys)):
+        if any(self.peek_keyword(ahead) != key for ahead, key in enumerate(keys)):
             return False
         self.index += len(keys)
         return True
 
     def expect(self, *keys: str) -> None:
-        if not self.take(*keys):
-            raise unreadable()
+        if not self.consume_if_any(*keys):
+            raise make_unparsable_statement_error()
 
     def skip_past(self, key: str) -> None:
         """Consume tokens up to and including the first `key` outside of parentheses."""
@@ -313,48 +318,52 @@ class StatementReader:
         while (taken := self.advance()) != key or depth:
             depth += (taken == "(") - (taken == ")")
 
-    def condition(self) -> bool:
+    def consume_if_exists_clause(self) -> bool:
         """Consume IF EXISTS or IF NOT EXISTS, and return whether either was there."""
-        return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
+        return self.consume_if_sequence("IF", "EXISTS") or self.consume_if_sequence(
+            "IF", "NOT", "EXISTS"
+        )
 
     def skip_wait_clause(self) -> None:
         """Consume MariaDB's WAIT with its number, or NOWAIT, if present."""
-        if self.take("WAIT", "NOWAIT") == "WAIT":
+        if self.consume_if_any("WAIT", "NOWAIT") == "WAIT":
             self.advance()
 
     def identifier(self) -> str:
         if not self.next_is_identifier:
-            raise unreadable()
+            raise make_unparsable_statement_error()
         token = self._tokens[self.index - self._first]
         self.index += 1
         text = self._decode_token_text(token)
         return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
 
-    def name(self, database: str = "") -> Name:
+    def name(self, database: str = "") -> ParsedTableName:
         """Read a table's name. If given, `database` replaces the statement's default database."""
         start = self.index
-        self.take(".")  # Skip a leading dot, because older servers accept `.table` as a table name.
+        self.consume_if_any(
+            "."
+        )  # Skip a leading dot, because older servers accept `.table` as a table name.
         first = self.index
         db, table = database or self.database, self.identifier()
         if self._has_qualified_name_part():
             self.index += 1
             db, table = table, self.identifier()
             if self._has_qualified_name_part():
-                raise unreadable()
+                raise make_unparsable_statement_error()
         parts = tuple(self.text(part, part + 1) for part in range(first, self.index, 2))
-        return Name(db, table, parts, start, self.index)
+        return ParsedTableName(db, table, parts, start, self.index)
 
     def _has_qualified_name_part(self) -> bool:
-        return self.key() == "." and self.key(1) != "*"
+        return self.peek_keyword() == "." and self.peek_keyword(1) != "*"
 
-    def names(self) -> list[Name]:
+    def names(self) -> list[ParsedTableName]:
         """Read a comma-separated list of table names."""
         names = [self.name()]
-        while self.take(","):
+        while self.consume_if_any(","):
             names.append(self.name())
         return names
 
-    def finish(self) -> None:
+    def skip_remaining_tokens(self) -> None:
         """Consume all remaining tokens."""
         while self.has_more_tokens:
             self.index += 1

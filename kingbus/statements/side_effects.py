@@ -4,7 +4,7 @@ name.
 
 from typing import Final
 
-from kingbus.statements.reader import Name
+from kingbus.statements.reader import ParsedTableName
 from kingbus.statements.statement import ALL_TABLES, Statement
 
 VIEWS_AND_TRIGGERS_MAX: Final = 100_000
@@ -23,8 +23,9 @@ view.
 """
 
 
-class SideEffects:
-    """Tracks which names are views or have triggers. Pass the statements to `take` in log order.
+class ViewAndTriggerTracker:
+    """Tracks which names are views or have triggers. Pass the statements to `track_statement` in
+    log order.
 
     The server may or may not ignore the case of names. To be safe, a lookup ignores case, but a
     DROP removes only the exact spelling.
@@ -38,7 +39,7 @@ class SideEffects:
         self._count = 0
 
     @property
-    def words(self) -> tuple[bytes, ...]:
+    def relevant_keywords(self) -> tuple[bytes, ...]:
         """The keywords of which a statement must contain at least one to create, rename or drop a
         view or trigger. RENAME and DROP are left out while no view or trigger is known.
         """
@@ -61,12 +62,12 @@ class SideEffects:
             for _, _, trigger in self._known.get(_casefold_table_name(db, table), ())
         )
 
-    def take(self, statement: Statement) -> None:
-        verb, what, subject = statement.verb, statement.object, statement.subject
-        if self._count >= VIEWS_AND_TRIGGERS_MAX or "TEMPORARY" in statement.options:
+    def track_statement(self, statement: Statement) -> None:
+        verb, what, subject = statement.verb, statement.object_kind, statement.defined_object_name
+        if self._count >= VIEWS_AND_TRIGGERS_MAX or "TEMPORARY" in statement.modifier_keywords:
             return
         if verb == "DROP" and what == "TRIGGER" and subject:
-            self._forget_views_and_triggers(Name(subject.db, ALL_TABLES), subject.table)
+            self._forget_views_and_triggers(ParsedTableName(subject.db, ALL_TABLES), subject.table)
         elif verb == "DROP" and what in {"TABLE", "VIEW", "DATABASE"}:
             for name in statement.names:
                 self._forget_views_and_triggers(
@@ -84,14 +85,14 @@ class SideEffects:
             for _, _, trigger in moved:
                 self._add(new, trigger)
 
-    def _add(self, name: Name, trigger: str) -> None:
+    def _add(self, name: ParsedTableName, trigger: str) -> None:
         own = self._known.setdefault(_casefold_table_name(name.db, name.table), set())
         if (entry := (name.db, name.table, trigger)) not in own:
             own.add(entry)
             self._count += 1
 
     def _forget_views_and_triggers(
-        self, name: Name, only: str | None = None, *, keeps_view: bool = False
+        self, name: ParsedTableName, only: str | None = None, *, keeps_view: bool = False
     ) -> None:
         """Forget the triggers and views of a table or schema, or only the trigger named `only`."""
         key, is_schema = _casefold_table_name(name.db, name.table), name.table == ALL_TABLES

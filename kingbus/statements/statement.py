@@ -12,17 +12,22 @@ from typing import Final
 
 from kingbus.binlog import charsets
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import LOAD_QUERY_EXTRA_BYTES, QUERY_POST_HEADER, QueryHead, query_text
+from kingbus.binlog.events import (
+    LOAD_QUERY_EXTRA_BYTES,
+    QUERY_STATUS_VARS_OFFSET,
+    QueryHead,
+    query_text,
+)
 from kingbus.binlog.payload import EVENT_BYTES_MAX
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, decompress_mariadb_data
+from kingbus.binlog.table_map import DECOMPRESSED_BYTES_MAX, decompress_mariadb_data
 from kingbus.statements import parser
-from kingbus.statements.parser import Effect, Parser
-from kingbus.statements.query_events import Query
+from kingbus.statements.parser import StatementEffect, StatementParser
+from kingbus.statements.query_events import QueryEvent
 from kingbus.statements.reader import (
-    UTF8,
-    Dialect,
-    Name,
+    UTF8MB4_COLLATION_ID,
+    ParsedTableName,
     RefusedStatementError,
+    SqlDialect,
     StatementReader,
     possible_dialects,
 )
@@ -33,7 +38,7 @@ UPDATE: Final = "update"
 DELETE: Final = "delete"
 CHANGE_KINDS: Final = (DDL, INSERT, UPDATE, DELETE)
 ALL_TABLES: Final = parser.ALL_TABLES
-QUERIES: Final = frozenset(
+QUERY_EVENT_TYPES: Final = frozenset(
     {EventType.QUERY, EventType.EXECUTE_LOAD_QUERY, EventType.QUERY_COMPRESSED}
 )
 
@@ -58,7 +63,7 @@ class Table:
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
 
-    def meets(self, other: "Table") -> bool:
+    def may_be_same_table(self, other: "Table") -> bool:
         """Tell whether two names can refer to the same table, ignoring case and matching
         ALL_TABLES.
         """
@@ -77,25 +82,25 @@ class Statement:
     schema: str
     sql_mode: int
     verb: str
-    object: str
+    object_kind: str
     """The kind of object, such as TABLE, USER or SAVEPOINT. For an XA statement, the word after
     XA.
     """
-    options: frozenset[str]
+    modifier_keywords: frozenset[str]
     """The modifier keywords of a DDL statement, such as TEMPORARY, UNIQUE or the REPLACE of OR
     REPLACE. The set contains EXISTS if the statement has IF EXISTS or IF NOT EXISTS.
     """
-    effect: Effect
-    names: tuple[Name, ...]
+    effect: StatementEffect
+    names: tuple[ParsedTableName, ...]
     """The tables that the statement changes, in the order and spelling of its text."""
-    renames: tuple[tuple[Name, Name], ...]
+    renames: tuple[tuple[ParsedTableName, ParsedTableName], ...]
     """The pairs of an old and a new table name, both of which are also in `names`."""
-    subject: Name | None
+    defined_object_name: ParsedTableName | None
     """The database, view or stored program that the statement defines."""
-    label: str
+    savepoint_name_or_xa_id: str
     """The name of a savepoint, or the id of an XA transaction."""
     may_drop_constraint: bool
-    is_unfinished: bool = False
+    is_uncommitted_alter: bool = False
     """Whether the statement starts or rolls back a two-phase ALTER of MariaDB, and so changes no
     table.
     """
@@ -110,9 +115,9 @@ class Statement:
         """The name of the statement's savepoint, normalized because servers ignore case and
         accents.
         """
-        if self.object != "SAVEPOINT":
+        if self.object_kind != "SAVEPOINT":
             return None
-        letters = unicodedata.normalize("NFD", self.label)
+        letters = unicodedata.normalize("NFD", self.savepoint_name_or_xa_id)
         return "".join(letter.upper()[0] for letter in letters if not unicodedata.combining(letter))
 
     @property
@@ -120,28 +125,34 @@ class Statement:
         """The kind of change that the statement makes: "ddl", "insert", "update" or "delete". It is
         "" for a statement that changes nothing by itself, such as BEGIN.
         """
-        return "" if self.effect is Effect.NONE else _CHANGE_KINDS_BY_VERB.get(self.verb, DDL)
+        return (
+            "" if self.effect is StatementEffect.NONE else _CHANGE_KINDS_BY_VERB.get(self.verb, DDL)
+        )
 
     @property
     def is_unreadable(self) -> bool:
-        return self.effect is Effect.UNREADABLE
+        return self.effect is StatementEffect.UNREADABLE
 
     @property
     def has_unknown_tables(self) -> bool:
         """Whether the statement may change any table, and not only those in `tables`."""
-        return self.effect in {Effect.CALLS, Effect.UNREADABLE}
+        return self.effect in {StatementEffect.CALLS, StatementEffect.UNREADABLE}
 
     def may_change_table(self, table: Table) -> bool:
         """Tell whether the statement changes this table, or may do so because its tables are
         unknown.
         """
-        return self.has_unknown_tables or any(map(table.meets, self.tables))
+        return self.has_unknown_tables or any(map(table.may_be_same_table, self.tables))
 
     def may_alter(self, table: Table) -> bool:
         """Tell whether the statement may change the table other than by writing rows, as DDL
         does.
         """
-        alters = self.effect in {Effect.EMPTIES, Effect.ALTERS, Effect.UNREADABLE}
+        alters = self.effect in {
+            StatementEffect.EMPTIES,
+            StatementEffect.ALTERS,
+            StatementEffect.UNREADABLE,
+        }
         return alters and self.may_change_table(table)
 
 
@@ -157,18 +168,23 @@ def is_begin(event: bytes) -> bool:
     )
 
 
-def statement_of(event: bytes) -> Statement:
+def parse_query_event(event: bytes) -> Statement:
     """Parse the statement in a query event without its checksum. Raises MalformedEventError."""
     type_, plain = event[4], event
     if type_ == EventType.EXECUTE_LOAD_QUERY:
-        plain = event[:QUERY_POST_HEADER] + event[QUERY_POST_HEADER + LOAD_QUERY_EXTRA_BYTES :]
+        plain = (
+            event[:QUERY_STATUS_VARS_OFFSET]
+            + event[QUERY_STATUS_VARS_OFFSET + LOAD_QUERY_EXTRA_BYTES :]
+        )
     head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
-        data = decompress_mariadb_data(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
+        data = decompress_mariadb_data(
+            data, 0, bytes_max=DECOMPRESSED_BYTES_MAX, head=EVENT_BYTES_MAX
+        )
     # Decode the event's `sql_mode` only where it matters. The mode changes how backslashes and
     # brackets are tokenized; for DDL, where it also affects column types and defaults, it is
     # decoded below.
-    sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
+    sql_mode = QueryEvent.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
     text, schema = (
         charsets.decode_for_display(data, head.collation),
         head.schema.decode(errors="replace"),
@@ -176,8 +192,8 @@ def statement_of(event: bytes) -> Statement:
     found = read_statement(text, schema, sql_mode=sql_mode)
     if found.kind != DDL:
         return found
-    query = Query.decode(event)
-    return replace(found, sql_mode=query.sql_mode, is_unfinished=query.is_unfinished)
+    query = QueryEvent.decode(event)
+    return replace(found, sql_mode=query.sql_mode, is_uncommitted_alter=query.is_uncommitted_alter)
 
 
 def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
@@ -185,10 +201,12 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
     data = text.encode(errors="replace")
     found, *others = (
         parse(StatementReader(data, schema, dialect), text=text)
-        for dialect in possible_dialects(data, Dialect(sql_mode=sql_mode, charset=UTF8))
+        for dialect in possible_dialects(
+            data, SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID)
+        )
     )
     for other in others:
-        found = _merge_parses(found, other)
+        found = _merge_alternative_parses(found, other)
     return found
 
 
@@ -196,39 +214,39 @@ def parse(reader: StatementReader, *, text: str = "") -> Statement:
     """Parse a statement in one dialect. The reader keeps the tokens, so that the text can be
     rewritten.
     """
-    found, effect = Parser(reader), Effect.UNREADABLE
+    found, effect = StatementParser(reader), StatementEffect.UNREADABLE
     with suppress(RefusedStatementError):
-        effect = found.effect()
+        effect = found.parse_and_classify()
     return Statement(
         text=text,
         schema=reader.database,
         sql_mode=reader.dialect.sql_mode,
         verb=found.verb,
-        object=found.object,
-        options=frozenset(found.options),
+        object_kind=found.object,
+        modifier_keywords=frozenset(found.options),
         effect=effect,
         names=tuple(found.names),
         renames=tuple(found.renames),
-        subject=found.subject,
-        label=found.label,
-        may_drop_constraint=found.drops_constraint or effect is Effect.UNREADABLE,
+        defined_object_name=found.subject,
+        savepoint_name_or_xa_id=found.label,
+        may_drop_constraint=found.drops_constraint or effect is StatementEffect.UNREADABLE,
     )
 
 
-def _merge_parses(one: Statement, other: Statement) -> Statement:
+def _merge_alternative_parses(one: Statement, other: Statement) -> Statement:
     """Merge two parses of the same SQL text under different `sql_mode` or server flavor
     assumptions. To be safe, the result has the tables of both parses and the stronger effect.
     """
     is_alike = other.verb in {one.verb, ""}
     return replace(
         one,
-        effect=max(one.effect, other.effect) if is_alike else Effect.UNREADABLE,
+        effect=max(one.effect, other.effect) if is_alike else StatementEffect.UNREADABLE,
         names=one.names + other.names,
         may_drop_constraint=one.may_drop_constraint or other.may_drop_constraint or not is_alike,
     )
 
 
-def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
+def select_tables_read_by_statement(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
     """Return those of the case-folded table `names` that a statement may read, in any schema."""
     folded = text.casefold()
     # Drop the table names that do not occur in the statement's text, which avoids tokenizing most
@@ -238,9 +256,13 @@ def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
     if not names or not any(word in folded for word in ("from", "join", "like", "table")):
         return set()
     try:
-        dialect = Dialect(sql_mode=sql_mode, charset=UTF8, reads_bodies=True)
+        dialect = SqlDialect(
+            sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID, allows_multiple_statements=True
+        )
         reader = StatementReader(text.encode(errors="replace"), "", dialect)
-        sources = Parser(reader).sources(may_nest="select" in folded or "table" in folded)
+        sources = StatementParser(reader).find_tables_read(
+            may_nest="select" in folded or "table" in folded
+        )
         return names & {name.table.casefold() for name in sources}
     except RefusedStatementError:
         return names

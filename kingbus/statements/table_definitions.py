@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.reader import Name, StatementReader
+from kingbus.statements.reader import ParsedTableName, StatementReader
 
 _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 
@@ -11,20 +11,20 @@ _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 @dataclass(frozen=True, slots=True)
 class ForeignKey:
     """A foreign key clause in a CREATE TABLE or ALTER TABLE. The clause consists of the statement's
-    tokens from `start` up to `end`, so removing those tokens removes the key.
+    tokens from `start_token_index` up to `end`, so removing those tokens removes the key.
     """
 
-    parent: Name
-    changes_rows: bool
+    parent: ParsedTableName
+    has_cascading_action: bool
     name: bytes
     """The constraint's name, unquoted and in lower case, or empty if the server generates the
     name.
     """
-    start: int
+    start_token_index: int
     end: int
 
     @property
-    def is_numbered(self) -> bool:
+    def has_generated_name(self) -> bool:
         """Whether the foreign key is unnamed, or has a name like those that servers generate, such
         as `orders_ibfk_1`. Such a key affects the numbers in the generated names of later keys.
         """
@@ -32,43 +32,47 @@ class ForeignKey:
 
 
 @dataclass(slots=True)
-class Definition:
+class TableDdlBody:
     """The part of a CREATE TABLE or ALTER TABLE that follows the table's name."""
 
-    start: int
+    start_token_index: int
     """The index, among the statement's tokens, of the first token after the table's name."""
-    needs: list[Name] = field(default_factory=list)
+    required_objects: list[ParsedTableName] = field(default_factory=list)
     """The objects that must exist: the table after LIKE, and the sequences in default values."""
-    merged: list[Name] = field(default_factory=list)
+    merge_union_tables: list[ParsedTableName] = field(default_factory=list)
     """The tables whose rows a MERGE table shows."""
     foreign_keys: list[ForeignKey] = field(default_factory=list)
     has_query: bool = False
 
 
-def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
+def read_definition(
+    reader: StatementReader, table: ParsedTableName, *, is_new: bool
+) -> TableDdlBody:
     """Parse the rest of a CREATE TABLE or ALTER TABLE after the table's name, to find its foreign
     keys and the other tables and sequences that it refers to. Parsing stops at a SELECT that fills
     the table.
     """
     reader.index = table.end
     reader.skip_wait_clause()
-    found = Definition(reader.index)
-    if reader.take("LIKE") or reader.take_all("(", "LIKE"):
-        found.needs.append(reader.name())
+    found = TableDdlBody(reader.index)
+    if reader.consume_if_any("LIKE") or reader.consume_if_sequence("(", "LIKE"):
+        found.required_objects.append(reader.name())
     while reader.has_more_tokens and not found.has_query:
         match reader.advance():
             case "SELECT":
                 found.has_query = True
             case "VALUES" | "TABLE" if is_new:
-                found.has_query = reader.key(-1) == "TABLE" or reader.key() not in {"LESS", "IN"}
+                found.has_query = reader.peek_keyword(
+                    -1
+                ) == "TABLE" or reader.peek_keyword() not in {"LESS", "IN"}
             case "UNION":
-                reader.take("=")
+                reader.consume_if_any("=")
                 reader.expect("(")
-                found.merged += [] if reader.take(")") else reader.names()
-            case "FOREIGN" | "REFERENCES" if reader.key(-2) != "DROP":
+                found.merge_union_tables += [] if reader.consume_if_any(")") else reader.names()
+            case "FOREIGN" | "REFERENCES" if reader.peek_keyword(-2) != "DROP":
                 found.foreign_keys.append(_read_foreign_key(reader, table))
             case key if _starts_sequence_reference(reader, key):
-                found.needs.append(reader.name())
+                found.required_objects.append(reader.name())
     return found
 
 
@@ -77,27 +81,30 @@ def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
         # A word such as NEXTVAL before a parenthesis is not always a sequence function. The word
         # can also be an index name, as in `KEY nextval (id)`, or a column with a prefix length, as
         # in `nextval(10)`.
-        is_index = reader.key(-2) in {"KEY", "INDEX", "UNIQUE"} or reader.key(1).isdigit()
-        return not is_index and bool(reader.take("("))
-    return key in {"NEXT", "PREVIOUS"} and reader.take_all("VALUE", "FOR")
+        is_index = (
+            reader.peek_keyword(-2) in {"KEY", "INDEX", "UNIQUE"}
+            or reader.peek_keyword(1).isdigit()
+        )
+        return not is_index and bool(reader.consume_if_any("("))
+    return key in {"NEXT", "PREVIOUS"} and reader.consume_if_sequence("VALUE", "FOR")
 
 
-def _read_foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
+def _read_foreign_key(reader: StatementReader, table: ParsedTableName) -> ForeignKey:
     """Read a foreign key, after FOREIGN or after REFERENCES in a column's definition."""
-    back = next((count for count in (2, 3) if reader.key(-count) == "CONSTRAINT"), 1)
-    start = reader.index - back - (reader.key(-back - 1) == "ADD")
+    back = next((count for count in (2, 3) if reader.peek_keyword(-count) == "CONSTRAINT"), 1)
+    start = reader.index - back - (reader.peek_keyword(-back - 1) == "ADD")
     name = _unquote_name(reader.text(reader.index - back + 1, reader.index - 1))
-    if reader.key(-1) == "FOREIGN":
+    if reader.peek_keyword(-1) == "FOREIGN":
         reader.skip_past("REFERENCES")
     parent = reader.name(table.db)
-    if reader.take("("):
+    if reader.consume_if_any("("):
         reader.skip_past(")")
-    if reader.take("MATCH"):
+    if reader.consume_if_any("MATCH"):
         reader.advance()
     changes_rows = False
-    while reader.take_all("ON", "DELETE") or reader.take_all("ON", "UPDATE"):
-        changes_rows |= reader.key() not in {"RESTRICT", "NO"}
-        reader.take("SET", "NO")
+    while reader.consume_if_sequence("ON", "DELETE") or reader.consume_if_sequence("ON", "UPDATE"):
+        changes_rows |= reader.peek_keyword() not in {"RESTRICT", "NO"}
+        reader.consume_if_any("SET", "NO")
         reader.advance()
     return ForeignKey(parent, changes_rows, name, start, reader.index)
 
@@ -106,7 +113,7 @@ def _unquote_name(name: bytes) -> bytes:
     return name.strip(b'`"[]').lower()
 
 
-def only_recreates_keys(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
+def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
     """Tell whether an ALTER TABLE only drops foreign keys and adds them again under similar names.
 
     The names may differ only in their leading underscores. This is how pt-online-schema-change
@@ -115,8 +122,8 @@ def only_recreates_keys(reader: StatementReader, keys: list[ForeignKey], body: i
     """
     start = body
     for key in keys:
-        drop = [reader.key(start + each - reader.index) for each in range(3)]
-        if drop != ["DROP", "FOREIGN", "KEY"] or key.start != start + 5:
+        drop = [reader.peek_keyword(start + each - reader.index) for each in range(3)]
+        if drop != ["DROP", "FOREIGN", "KEY"] or key.start_token_index != start + 5:
             return False
         former = _unquote_name(reader.text(start + 3, start + 4))
         if former == key.name or former.lstrip(b"_") != key.name.lstrip(b"_"):
@@ -133,7 +140,7 @@ def remove_foreign_keys_from_text(
     `body` is the number of the first token after the table's name.
     """
     starts = [body, *(key.end for key in keys)]
-    ends = [*(key.start for key in keys), reader.index]
+    ends = [*(key.start_token_index for key in keys), reader.index]
     pieces: list[bytes] = []
     for start, end in zip(starts, ends, strict=True):
         piece = reader.text(start, end)

@@ -1,7 +1,7 @@
 """The writing half of the log: puts records into the active segment, and begins new segments.
 
-Runs in one thread at a time. Changes files and its own state, and returns a `Change` with what
-readers must know. The order of the steps keeps the log safe:
+Runs in one thread at a time. Changes files and its own state, and returns a `LogWriteResult` with
+what readers must know. The order of the steps keeps the log safe:
 
 * Everything in the old segment is durable before the new one has its name.
 * The head of a new segment is durable before the file has its name, and the name is durable before
@@ -33,7 +33,7 @@ from kingbus.storage.at_rest import (
     Keyring,
     LogEncodingSettings,
 )
-from kingbus.storage.errors import NoRoomError, StorageError
+from kingbus.storage.errors import DiskFullError, StorageError
 from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, write_all
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
@@ -43,7 +43,7 @@ from kingbus.storage.record import (
     LogStart,
     RecordKind,
     SyncedMark,
-    pack_entry_framing,
+    encode_records_around_entry,
     pack_hard_state,
     pack_header,
     pack_record,
@@ -59,18 +59,18 @@ from kingbus.storage.segment import (
 )
 from kingbus.storage.zeros_ahead import SegmentZeroFiller
 
-__all__ = ["Appender", "Change", "encode_segment_head"]
+__all__ = ["Appender", "LogWriteResult", "encode_segment_head"]
 
 INLINE_BODY_BYTES_MAX = 4096
 """The data of a Raft log entry up to this size is copied into the same write buffer as the entry's
 header. For small entries, one shared buffer is cheaper for the kernel than two buffers for each
 entry.
 """
-FOOTER_SPACE_DIVISOR = 128
+SEGMENT_TO_FOOTER_SIZE_RATIO = 128
 """Before a Raft log segment file is closed, 1/128 of the segment size must be free on the disk for
 the file's footer. The footer is an index that takes 16 bytes for every 128 or more entries.
 """
-_ENTRY_OVERHEAD_MAX = (
+_ENTRY_WRITE_OVERHEAD_BYTES_MAX = (
     SYNC_MARK_RECORD_BYTES + HEADER_BYTES + ENCODING_OVERHEAD_BYTES_MAX + HARD_STATE_BYTES
 )
 """The maximum number of bytes that are written along with one Raft log entry's data: a sync mark,
@@ -79,24 +79,26 @@ the record header, the overhead of encryption, and the Raft hard state.
 
 
 @dataclass(slots=True, kw_only=True)
-class Change:
+class LogWriteResult:
     """The effects of one write to the Raft log, which `LogStore.publish` then makes visible to
     readers.
 
-    `segments` is the new list of segment files, if the list changed. `indexes` has the complete
-    offset index of each segment that the write closed or began. `tail` holds the additions to the
-    offset index of the segment being written.
+    `segments` is the new list of segment files, if the list changed. `complete_segment_indexes` has
+    the complete offset index of each segment that the write closed or began. `index_additions`
+    holds the additions to the offset index of the segment being written.
     """
 
     last_index: int
     hard_state: HardState
     log_start: LogStart
-    active: Segment
+    active_segment: Segment
     end: int
-    tail: SegmentIndex | None
+    index_additions: SegmentIndex | None
     segments: tuple[Segment, ...] | None = None
-    indexes: list[tuple[Segment, SegmentIndex, int, int]] = field(default_factory=list)
-    obsolete: list[Segment] = field(default_factory=list)
+    complete_segment_indexes: list[tuple[Segment, SegmentIndex, int, int]] = field(
+        default_factory=list
+    )
+    obsolete_segments: list[Segment] = field(default_factory=list)
 
 
 class Appender:
@@ -132,7 +134,9 @@ class Appender:
         self._load_index = load_index
         self._at_rest = at_rest
         self.packer = (
-            EntryEncoder(at_rest, keys, files.random_bytes) if at_rest.transforms else None
+            EntryEncoder(at_rest, keys, files.random_bytes)
+            if at_rest.compresses_or_encrypts
+            else None
         )
         self._zeros = SegmentZeroFiller(
             files, segment_bytes=segment_bytes, is_enabled=files.overwrites_in_place(directory)
@@ -171,7 +175,7 @@ class Appender:
         self._buffers: list[Buffer] = []
         self._small = bytearray()
         self._start = 0  # The buffered records will be written at this file offset.
-        self._change: Change | None = None
+        self._change: LogWriteResult | None = None
         # This flag says whether the current write has begun a new segment file, after which the
         # write cannot be rolled back.
         self._rolled = False
@@ -201,15 +205,15 @@ class Appender:
         self._previous = previous
         self.last_index = last_index
         self._fresh_end = head_end + SYNC_MARK_RECORD_BYTES
-        header = self.active.header
+        header = self.active_segment.header
         self._is_of_form = (header.transforms, header.key_id) == (
-            self._at_rest.transforms,
+            self._at_rest.compresses_or_encrypts,
             self._at_rest.key_id,
         )
         self._preallocate_if_allowed()
 
     @property
-    def active(self) -> Segment:
+    def active_segment(self) -> Segment:
         """The segment that is being written."""
         return self.segments[-1]
 
@@ -236,7 +240,7 @@ class Appender:
         log_start: LogStart | None = None,
         restart: bool = False,
         sync: bool = True,
-    ) -> Change:
+    ) -> LogWriteResult:
         """Append entries to the Raft log, together with any new hard state (term, vote and commit
         index) and log start.
 
@@ -245,7 +249,7 @@ class Appender:
         later entries, also within `entries`. With `restart`, all entries are dropped first, and the
         log begins again after `log_start`, which counts as committed.
         """
-        self._make_room(entries, log_start, restart=restart)
+        self._check_disk_space_for_write(entries, log_start, restart=restart)
         mark = self._take_savepoint()
         self._rolled = False
         try:
@@ -276,7 +280,7 @@ class Appender:
             entry.index != self.last_index + 1
             or hard_state.term != known.term
             or hard_state.vote != known.vote
-            or start + length + _ENTRY_OVERHEAD_MAX > self._segment_bytes
+            or start + length + _ENTRY_WRITE_OVERHEAD_BYTES_MAX > self._segment_bytes
             or length > BODY_BYTES_MAX
             or checksum is None
             or not self._is_of_form
@@ -291,7 +295,7 @@ class Appender:
                     packed, segment_id, index=entry.index, term=entry.term, entry_type=entry.type
                 )
                 flags, length = packed.flags, len(data)
-        before, after, crc = pack_entry_framing(
+        before, after, crc = encode_records_around_entry(
             entry,
             length=length,
             body_crc=checksum,
@@ -339,8 +343,8 @@ class Appender:
         log_start: LogStart | None,
         *,
         restart: bool,
-    ) -> Change:
-        change = self._begin_change()
+    ) -> LogWriteResult:
+        change = self._begin_write_result()
         if restart:
             assert log_start is not None
             state = hard_state or self.hard_state
@@ -368,12 +372,12 @@ class Appender:
             self._write_buffered_records()
         return change
 
-    def _make_room(
+    def _check_disk_space_for_write(
         self, entries: Sequence[Entry], log_start: LogStart | None, *, restart: bool
     ) -> None:
         """Check that the disk has space for the new segments that a write needs.
 
-        Raises NoRoomError, with the log unchanged, if it does not.
+        Raises DiskFullError, with the log unchanged, if it does not.
         """
         # Estimate the size of the write for the worst case, in which compression saves nothing and
         # every entry has the full encoding overhead.
@@ -381,7 +385,7 @@ class Appender:
         needed = SYNC_MARK_RECORD_BYTES + HARD_STATE_BYTES
         needed += sum(around + len(entry.data) for entry in entries)
         needed += HEADER_BYTES + len(log_start.pack()) if log_start is not None else 0
-        below = any(entry.index < self.active.first_index for entry in entries)
+        below = any(entry.index < self.active_segment.first_index for entry in entries)
         rolls = restart or below or not self._is_of_form
         rest = 0 if rolls else max(0, self._segment_bytes - self._offset)
         if needed <= rest:
@@ -397,30 +401,33 @@ class Appender:
         # write needs. The estimate ignores space that stays unused at the end of a file.
         more = max(0, needed - rest - self._segment_bytes)
         segments = -(-more // self._segment_bytes)
-        if free < self._segment_bytes // FOOTER_SPACE_DIVISOR + segments * self._segment_bytes:
+        if (
+            free
+            < self._segment_bytes // SEGMENT_TO_FOOTER_SIZE_RATIO + segments * self._segment_bytes
+        ):
             self.space_exhausted = True
             raise self._make_disk_full_error(f"only {format_size(free)} is free")
 
-    def _make_disk_full_error(self, reason: str) -> NoRoomError:
-        return NoRoomError(f"the disk of {self._directory} is full: {reason}")
+    def _make_disk_full_error(self, reason: str) -> DiskFullError:
+        return DiskFullError(f"the disk of {self._directory} is full: {reason}")
 
-    def _take_savepoint(self) -> "_Savepoint":
+    def _take_savepoint(self) -> "_AppenderSavepoint":
         assert not self._small, "flush first"
         assert not self._buffers
-        return _Savepoint(
+        return _AppenderSavepoint(
             offset=self._offset,
             start=self._start,
-            previous=self._previous,
+            previous_record_crc=self._previous,
             last_index=self.last_index,
             hard_state=self.hard_state,
             log_start=self.log_start,
             packed=(self.packer.data_bytes, self.packer.stored_bytes) if self.packer else (0, 0),
         )
 
-    def _roll_back(self, mark: "_Savepoint") -> None:
+    def _roll_back(self, mark: "_AppenderSavepoint") -> None:
         self._offset = mark.offset
         self._start = mark.start
-        self._previous = mark.previous
+        self._previous = mark.previous_record_crc
         self.last_index = mark.last_index
         self.hard_state = mark.hard_state
         self.log_start = mark.log_start
@@ -431,7 +438,7 @@ class Appender:
         self._change = None
 
     def _replace_with_empty_log(
-        self, change: Change, log_start: LogStart, hard_state: HardState
+        self, change: LogWriteResult, log_start: LogStart, hard_state: HardState
     ) -> None:
         """Replace the log with an empty log that begins after `log_start`.
 
@@ -440,8 +447,8 @@ class Appender:
         """
         self.hard_state = hard_state
         self.log_start = log_start
-        change.obsolete += self.segments
-        sequence = self.active.sequence + 1
+        change.obsolete_segments += self.segments
+        sequence = self.active_segment.sequence + 1
         old_fd, self.segments = self._fd, []
         self._begin_segment(
             first_index=log_start.index + 1,
@@ -452,16 +459,16 @@ class Appender:
         self._files.close(old_fd)
         self.last_index = log_start.index
 
-    def end_segment(self) -> Change:
+    def start_new_segment(self) -> LogWriteResult:
         """Close the Raft log's current segment file and begin a new file, which repeats Raft's
         term, vote and commit index.
 
-        Raises NoRoomError if the disk is full, and the other errors of `append`.
+        Raises DiskFullError if the disk is full, and the other errors of `append`.
         """
         before, self._is_of_form = self._is_of_form, False
         try:
             return self.append(log_start=self.log_start)
-        except NoRoomError:
+        except DiskFullError:
             self._is_of_form = before
             raise
 
@@ -491,7 +498,7 @@ class Appender:
             self._roll_back(before)
             return False
         self._sync_active_segment()
-        header = self.active.header
+        header = self.active_segment.header
         mark = SyncedMark(
             segment_id=header.segment_id, position=header.sequence, synced=self._offset
         )
@@ -521,32 +528,34 @@ class Appender:
         dropped, self.segments = self.segments[:keep], self.segments[keep:]
         return dropped
 
-    def _begin_change(self) -> Change:
+    def _begin_write_result(self) -> LogWriteResult:
         assert self._fd >= 0, "the log is closed"
-        active = self.active
+        active = self.active_segment
         assert active.index is not None
-        self._index = active.index.tail()
+        self._index = active.index.new_empty_continuation()
         self._indexed_whole = False
-        self._change = Change(
+        self._change = LogWriteResult(
             last_index=self.last_index,
             hard_state=self.hard_state,
             log_start=self.log_start,
-            active=active,
+            active_segment=active,
             end=self._offset,
-            tail=None,
+            index_additions=None,
         )
         return self._change
 
-    def _finish_change(self, change: Change) -> Change:
+    def _finish_change(self, change: LogWriteResult) -> LogWriteResult:
         if self._indexed_whole:
             change.segments = tuple(self.segments)
-            change.indexes.append((self.active, self._index, self._offset, self._offset))
+            change.complete_segment_indexes.append(
+                (self.active_segment, self._index, self._offset, self._offset)
+            )
         else:
-            change.tail = self._index
+            change.index_additions = self._index
         change.last_index = self.last_index
         change.hard_state = self.hard_state
         change.log_start = self.log_start
-        change.active = self.active
+        change.active_segment = self.active_segment
         change.end = self._offset
         self._change = None
         return change
@@ -564,7 +573,9 @@ class Appender:
 
     def _buffer_sync_mark(self) -> None:
         mark = SyncedMark(
-            segment_id=self.active.header.segment_id, position=self._offset, synced=self._synced
+            segment_id=self.active_segment.header.segment_id,
+            position=self._offset,
+            synced=self._synced,
         )
         self._buffer_record(RecordKind.SYNCED, mark.pack())
 
@@ -588,7 +599,7 @@ class Appender:
                 raise _make_entry_too_large_error(index, length)
             assert self.log_start.index < index <= self.last_index + 1, (index, self.last_index)
             size = HEADER_BYTES + length
-            if index < self.active.first_index or (
+            if index < self.active_segment.first_index or (
                 self._offset + size > self._segment_bytes and self._offset > self._fresh_end
             ):
                 self._write_buffered_records()
@@ -597,7 +608,7 @@ class Appender:
             checksum = entry.checksum
             if packed is not None:
                 assert packer is not None
-                segment_id = self.active.header.segment_id
+                segment_id = self.active_segment.header.segment_id
                 data, checksum = packer.finish(
                     packed, segment_id, index=index, term=term, entry_type=entry.type
                 )
@@ -666,13 +677,13 @@ class Appender:
         self._rolled = True
         old_fd, change = self._fd, self._change
         assert change is not None
-        sequence = self.active.sequence + 1
-        if first_index > self.active.first_index:
+        sequence = self.active_segment.sequence + 1
+        if first_index > self.active_segment.first_index:
             self._close_active_segment(change)
         keep = len(self.segments)
         while keep and self.segments[keep - 1].first_index >= first_index:
             keep -= 1
-        change.obsolete += self.segments[keep:]
+        change.obsolete_segments += self.segments[keep:]
         self.segments = self.segments[:keep]
         previous = self.segments[-1] if keep else None
         if first_index == self.log_start.index + 1:
@@ -689,27 +700,27 @@ class Appender:
         self._files.close(old_fd)
         self.last_index = first_index - 1
 
-    def _pending_indexes(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
-        return self._change.indexes if self._change is not None else []
+    def _unpublished_segment_indexes(self) -> list[tuple[Segment, SegmentIndex, int, int]]:
+        return self._change.complete_segment_indexes if self._change is not None else []
 
     def _get_closed_segment_index(self, segment: Segment) -> SegmentIndex:
-        for closed, index, _, _ in self._pending_indexes():
+        for closed, index, _, _ in self._unpublished_segment_indexes():
             if closed is segment:
                 return index
         return self._load_index(segment)
 
     def _get_segment_end_offset(self, segment: Segment) -> int:
-        for closed, _, end, _ in self._pending_indexes():
+        for closed, _, end, _ in self._unpublished_segment_indexes():
             if closed is segment:
                 return end
         self._load_index(segment)  # Loading the index also sets `segment.end`.
         return segment.end
 
-    def _close_active_segment(self, change: Change) -> None:
+    def _close_active_segment(self, change: LogWriteResult) -> None:
         """Close the active segment: write its index after the records, truncate the file and sync
         it.
         """
-        segment = self.active
+        segment = self.active_segment
         if self._indexed_whole:
             whole = self._index
         else:
@@ -722,7 +733,7 @@ class Appender:
         self._files.truncate(self._fd, size)
         # Use fsync instead of fdatasync, because the file's size has changed too.
         self._files.fsync(self._fd)
-        change.indexes.append((segment, whole, end, size))
+        change.complete_segment_indexes.append((segment, whole, end, size))
 
     def _begin_segment(
         self, *, first_index: int, previous: Segment | None, previous_term: int, sequence: int
@@ -736,7 +747,7 @@ class Appender:
             segment_id=self._files.random_bytes(16),
             cluster_id=self._cluster_id,
             member_id=self._member_id,
-            transforms=self._at_rest.transforms,
+            transforms=self._at_rest.compresses_or_encrypts,
             key_id=self._at_rest.key_id,
         )
         self._rolled = True
@@ -775,7 +786,7 @@ class Appender:
         """
         if self._next_ready:
             return
-        closing = {segment: size for segment, _, _, size in self._pending_indexes()}
+        closing = {segment: size for segment, _, _, size in self._unpublished_segment_indexes()}
         closed = sum(closing.get(segment, segment.file_bytes) for segment in self.segments[:-1])
         if self._may_preallocate(closed):
             self._allocate_next_segment()
@@ -836,7 +847,7 @@ def _make_entry_too_large_error(index: int, length: int) -> StorageError:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Savepoint:
+class _AppenderSavepoint:
     """The state of the `Appender` before a write to the Raft log, saved so that the write can be
     rolled back if the disk is full.
 
@@ -845,7 +856,7 @@ class _Savepoint:
 
     offset: int
     start: int
-    previous: int
+    previous_record_crc: int
     last_index: int
     hard_state: HardState
     log_start: LogStart

@@ -36,17 +36,17 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from kingbus import zstd
 from kingbus.crc import crc32
 from kingbus.security.secrets import KEY_BYTES, NONCE_BYTES, ClusterSecret
-from kingbus.storage.errors import SealedLogError
+from kingbus.storage.errors import MissingEncryptionKeyError
 
 __all__ = [
-    "COMPRESSED",
+    "COMPRESSION_SAVING_DIVISOR",
     "ENCODING_OVERHEAD_BYTES_MAX",
     "KNOWN_ENCODING_FLAGS",
     "LENGTH_BYTES",
     "PLAIN_LOG_ENCODING",
-    "SAVING_DIVISOR_MIN",
-    "SEALED",
-    "Bytes",
+    "RECORD_FLAG_COMPRESSED",
+    "RECORD_FLAG_ENCRYPTED",
+    "BytesLike",
     "CompressedEntryData",
     "EntryEncoder",
     "Keyring",
@@ -58,16 +58,16 @@ __all__ = [
     "read_original_length",
 ]
 
-COMPRESSED: Final = 1
-SEALED: Final = 2
-KNOWN_ENCODING_FLAGS: Final = COMPRESSED | SEALED
+RECORD_FLAG_COMPRESSED: Final = 1
+RECORD_FLAG_ENCRYPTED: Final = 2
+KNOWN_ENCODING_FLAGS: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
 """All the record flags for compression and encryption that this version knows."""
 
 COMPRESS_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for
 which zstd saves only a few dozen bytes.
 """
-SAVING_DIVISOR_MIN: Final = 16
+COMPRESSION_SAVING_DIVISOR: Final = 16
 """Data is stored compressed only if that saves at least a sixteenth of its size. A smaller saving
 is not worth decompressing the data for each reader.
 """
@@ -88,7 +88,7 @@ _TAG_BYTES = 16
 _ASSOCIATED_DATA = struct.Struct("<BBIQQ")
 _KEY_DERIVATION_INFO = b"kingbus log at rest"
 
-Bytes = bytes | bytearray | memoryview
+BytesLike = bytes | bytearray | memoryview
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +120,7 @@ class LogEncodingSettings:
     key: LogEncryptionKey | None = None
 
     @property
-    def transforms(self) -> bool:
+    def compresses_or_encrypts(self) -> bool:
         """Whether compression or encryption is enabled."""
         return bool(self.level) or self.key is not None
 
@@ -171,18 +171,18 @@ class Keyring:
     def __contains__(self, key_id: object) -> bool:
         return key_id in self._keys
 
-    def only(self, key_ids: Iterable[str]) -> "Keyring":
+    def select_keys(self, key_ids: Iterable[str]) -> "Keyring":
         """Return a keyring with only the keys in `key_ids`, skipping unknown ids."""
         return Keyring(self._keys[key_id] for key_id in set(key_ids) if key_id in self._keys)
 
-    def require(self, key_id: str, what: object) -> None:
-        """Raise SealedLogError if the key `key_id` is unknown. `what` names the encrypted file or
-        data.
+    def require_key(self, key_id: str, what: object) -> None:
+        """Raise MissingEncryptionKeyError if the key `key_id` is unknown. `what` names the
+        encrypted file or data.
         """
         if key_id in self._keys:
             return
         held = ", ".join(sorted(self._keys)) or "none"
-        raise SealedLogError(
+        raise MissingEncryptionKeyError(
             f"{what} is sealed with cluster key {key_id} and cannot be decrypted; this node's "
             f"keys are: {held}"
         )
@@ -224,13 +224,13 @@ class CompressedEntryData:
     flags: int
     length: int
     crc: int
-    body: Bytes
+    body: BytesLike
 
     @property
     def size(self) -> int:
         """The number of bytes that the record's body will take on disk."""
         size = LENGTH_BYTES + _CRC_STRUCT.size + len(self.body)
-        return size + NONCE_BYTES + _TAG_BYTES if self.flags & SEALED else size
+        return size + NONCE_BYTES + _TAG_BYTES if self.flags & RECORD_FLAG_ENCRYPTED else size
 
 
 class EntryEncoder:
@@ -253,7 +253,7 @@ class EntryEncoder:
         self.stored_bytes = 0
         self.seconds = 0.0
 
-    def pack(self, data: Bytes, checksum: int | None) -> CompressedEntryData | None:
+    def pack(self, data: BytesLike, checksum: int | None) -> CompressedEntryData | None:
         """Compress a Raft log entry's data if that saves enough space, and set the flags that say
         whether the entry is stored compressed or encrypted.
 
@@ -265,10 +265,10 @@ class EntryEncoder:
         body, flags = data, 0
         if self._level and length >= COMPRESS_BYTES_MIN:
             frame = zstd.compress(data, self._level)
-            if len(frame) <= length - length // SAVING_DIVISOR_MIN:
-                body, flags = frame, COMPRESSED
+            if len(frame) <= length - length // COMPRESSION_SAVING_DIVISOR:
+                body, flags = frame, RECORD_FLAG_COMPRESSED
         if self._key_id:
-            flags |= SEALED
+            flags |= RECORD_FLAG_ENCRYPTED
         self.data_bytes += length
         packed = None
         if flags:
@@ -295,7 +295,7 @@ class EntryEncoder:
         flags, length = packed.flags, packed.length
         head = _LENGTH_STRUCT.pack(length)
         rest = b"".join((_CRC_STRUCT.pack(packed.crc), packed.body))
-        if flags & SEALED:
+        if flags & RECORD_FLAG_ENCRYPTED:
             nonce = self._random(NONCE_BYTES)
             bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
             rest = self._keys.cipher(self._key_id, segment_id).encrypt(nonce, rest, bound)
@@ -306,7 +306,7 @@ class EntryEncoder:
         return stored, checksum
 
 
-def read_original_length(stored: Bytes) -> int:
+def read_original_length(stored: BytesLike) -> int:
     """Return the size that a Raft log entry's data had before compression and encryption, which is
     stored at the start of the encoded data. Raises ValueError if `stored` is too short to contain
     the size.
@@ -317,7 +317,7 @@ def read_original_length(stored: Bytes) -> int:
 
 
 def decode_record_body(
-    stored: Bytes,
+    stored: BytesLike,
     flags: int,
     cipher: AESGCM | None,
     *,
@@ -337,7 +337,7 @@ def decode_record_body(
             "kingbus version"
         )
     rest = memoryview(stored)[LENGTH_BYTES:]
-    if flags & SEALED:
+    if flags & RECORD_FLAG_ENCRYPTED:
         assert cipher is not None, "sealed"
         bound = _associated_data(flags, length, index=index, term=term, entry_type=entry_type)
         try:
@@ -349,7 +349,7 @@ def decode_record_body(
     if len(rest) < _CRC_STRUCT.size:
         raise ValueError("the stored entry is too short to contain its checksum")
     crc, body = int(_CRC_STRUCT.unpack_from(rest)[0]), rest[_CRC_STRUCT.size :]
-    data = decompress_zstd_frame(body, length) if flags & COMPRESSED else bytes(body)
+    data = decompress_zstd_frame(body, length) if flags & RECORD_FLAG_COMPRESSED else bytes(body)
     if len(data) != length or crc32(data) != crc:
         raise ValueError(
             "the entry's length or checksum is wrong after decryption and decompression"

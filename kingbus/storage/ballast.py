@@ -11,7 +11,7 @@ from pathlib import Path
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space
 
-__all__ = ["Ballast", "ballast_bytes"]
+__all__ = ["DiskBallastFile", "ballast_bytes"]
 
 BALLAST_BYTES_MAX = 64 << 20
 """The maximum size of the ballast file, which is deleted to give RocksDB space when the disk is
@@ -19,7 +19,7 @@ full. The size equals eight RocksDB write buffers, the most that RocksDB holds i
 at a time.
 """
 BALLAST_BYTES_MIN = 8 << 20
-SEGMENT_TO_BALLAST_RATIO = 4
+SEGMENT_TO_BALLAST_SIZE_RATIO = 4
 
 
 def ballast_bytes(segment_bytes: int) -> int:
@@ -28,10 +28,12 @@ def ballast_bytes(segment_bytes: int) -> int:
 
     The size is a fixed fraction of a Raft log segment's size, within a minimum and a maximum.
     """
-    return min(BALLAST_BYTES_MAX, max(BALLAST_BYTES_MIN, segment_bytes // SEGMENT_TO_BALLAST_RATIO))
+    return min(
+        BALLAST_BYTES_MAX, max(BALLAST_BYTES_MIN, segment_bytes // SEGMENT_TO_BALLAST_SIZE_RATIO)
+    )
 
 
-class Ballast:
+class DiskBallastFile:
     """The file that reserves space for a full disk. All methods block; use one thread at a time."""
 
     def __init__(self, path: Path, size: int, *, files: FileSystem | None = None) -> None:
@@ -43,7 +45,7 @@ class Ballast:
         file was deleted, or if the file never fitted on the disk.
         """
 
-    def hold(self) -> bool:
+    def try_reserve_space(self) -> bool:
         """Create the ballast file if the disk has space for it and a quarter more.
 
         Returns whether the space is now reserved.

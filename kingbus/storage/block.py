@@ -30,33 +30,33 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kingbus.raft.types import Entry, EntryType
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import (
-    COMPRESSED,
+    COMPRESSION_SAVING_DIVISOR,
     KNOWN_ENCODING_FLAGS,
-    SAVING_DIVISOR_MIN,
-    SEALED,
-    Bytes,
+    RECORD_FLAG_COMPRESSED,
+    RECORD_FLAG_ENCRYPTED,
+    BytesLike,
     decompress_zstd_frame,
 )
 from kingbus.storage.record import BODY_BYTES_MAX
-from kingbus.storage.tails import Int64Array, joined
+from kingbus.storage.tails import Int64Array, join_slices
 
 __all__ = [
-    "Block",
-    "BlockRange",
-    "HeadLengthFunction",
+    "BlockEntryRange",
+    "DecodedEntryBlock",
+    "MetadataLengthFunction",
     "decode_block",
+    "get_block_payload_offset",
     "pack_block",
     "read_block_entry_count",
-    "tails_offset",
 ]
 
-HeadLengthFunction = Callable[[bytes], int]
+MetadataLengthFunction = Callable[[bytes], int]
 """A function that takes a Raft log entry's data and returns the length of its leading metadata (the
 head). When entries are compacted into a block, the heads are stored apart from the payloads that
 follow them (the tails).
 """
 
-HEADS_ZSTD_LEVEL: Final = 1
+ENTRY_METADATA_ZSTD_LEVEL: Final = 1
 
 _ENTRY_COUNT_STRUCT = struct.Struct("<I")
 _PART_SIZES_STRUCT = struct.Struct("<III")
@@ -66,7 +66,7 @@ BLOCK_PREFIX_BYTES: Final = _ENTRY_COUNT_STRUCT.size + _PART_SIZES_STRUCT.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BlockRange:
+class BlockEntryRange:
     """Identifies the consecutive Raft log entries that are stored together in one block. An
     encrypted block can only be decrypted with the same values.
     """
@@ -76,7 +76,7 @@ class BlockRange:
     term: int
     entry_type: EntryType
 
-    def bound(self, flags: int) -> bytes:
+    def encode_associated_data(self, flags: int) -> bytes:
         """Return the block's associated data for AES-GCM, which never equals that of a single
         entry.
         """
@@ -87,12 +87,12 @@ class BlockRange:
 
 def pack_block(
     entries: Sequence[Entry],
-    head_bytes: HeadLengthFunction,
+    head_bytes: MetadataLengthFunction,
     *,
     level: int,
     cipher: AESGCM | None,
     nonce: bytes,
-) -> tuple[BlockRange, bytes, int]:
+) -> tuple[BlockEntryRange, bytes, int]:
     """Encode consecutive Raft log entries as one compact block, encrypted if `cipher` is given.
 
     Returns the range of entries, the block's bytes, and the flags that say whether the block is
@@ -100,27 +100,27 @@ def pack_block(
     compressed with the zstd `level`, unless that is 0.
     """
     one = entries[0]
-    place = BlockRange(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
+    place = BlockEntryRange(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
     data = [entry.data for entry in entries]
     whole = np.fromiter(map(len, data), np.int64, len(data))
     cuts = whole
     if one.type is EntryType.NORMAL:
         cuts = np.minimum(np.fromiter(map(head_bytes, data), np.int64, len(data)), whole)
     pairs = list(zip(data, cuts.tolist(), strict=True))
-    compress = zstandard.ZstdCompressor(level=HEADS_ZSTD_LEVEL).compress
+    compress = zstandard.ZstdCompressor(level=ENTRY_METADATA_ZSTD_LEVEL).compress
     lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH_DTYPE).tobytes())
     heads, width = _compress_heads([each[:cut] for each, cut in pairs], cuts, compress)
     tails, flags = b"".join([each[cut:] for each, cut in pairs]), 0
     if level:
         frame = zstandard.ZstdCompressor(level=level).compress(tails)
-        if len(frame) <= len(tails) - len(tails) // SAVING_DIVISOR_MIN:
-            tails, flags = frame, COMPRESSED
+        if len(frame) <= len(tails) - len(tails) // COMPRESSION_SAVING_DIVISOR:
+            tails, flags = frame, RECORD_FLAG_COMPRESSED
     rest = b"".join(
         (_PART_SIZES_STRUCT.pack(len(lengths), len(heads), width), lengths, heads, tails)
     )
     if cipher is not None:
-        flags |= SEALED
-        rest = nonce + cipher.encrypt(nonce, rest, place.bound(flags))
+        flags |= RECORD_FLAG_ENCRYPTED
+        rest = nonce + cipher.encrypt(nonce, rest, place.encode_associated_data(flags))
     return place, _ENTRY_COUNT_STRUCT.pack(place.count) + rest, flags
 
 
@@ -151,7 +151,7 @@ def _heads_fit_table(width: int, lengths: Int64Array) -> bool:
     return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
 
 
-def read_block_entry_count(body: Bytes) -> int:
+def read_block_entry_count(body: BytesLike) -> int:
     """Return the number of entries in a block's body, which can be read without a key.
 
     Raises ValueError if the number is zero or impossibly large.
@@ -162,7 +162,7 @@ def read_block_entry_count(body: Bytes) -> int:
     return count
 
 
-def tails_offset(body: Bytes) -> int:
+def get_block_payload_offset(body: BytesLike) -> int:
     """Return the offset at which the payloads of the Raft log entries begin in an unencrypted
     block, after the entries' metadata.
 
@@ -172,12 +172,14 @@ def tails_offset(body: Bytes) -> int:
     return int(BLOCK_PREFIX_BYTES + of_lengths + of_heads)
 
 
-def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRange) -> "Block":
+def decode_block(
+    body: BytesLike, flags: int, cipher: AESGCM | None, place: BlockEntryRange
+) -> "DecodedEntryBlock":
     """Decrypt and parse a block's body, whose checksum the caller has verified.
 
     Raises ValueError with the reason if the body is not a valid block.
     """
-    if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & SEALED) != (cipher is not None):
+    if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & RECORD_FLAG_ENCRYPTED) != (cipher is not None):
         raise ValueError(
             f"the block's compression and encryption flags ({flags:#x}) do not match its segment "
             "file"
@@ -186,7 +188,7 @@ def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRan
     if cipher is not None:
         nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
         try:
-            rest = memoryview(cipher.decrypt(nonce, sealed, place.bound(flags)))
+            rest = memoryview(cipher.decrypt(nonce, sealed, place.encode_associated_data(flags)))
         except (InvalidTag, ValueError):
             raise ValueError(
                 "the encrypted block was modified or moved, so it cannot be decrypted"
@@ -206,22 +208,22 @@ def decode_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockRan
             f"the block's table of entry metadata has the invalid width of {width} bytes"
         )
     tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
-    if flags & COMPRESSED:
+    if flags & RECORD_FLAG_COMPRESSED:
         tails = memoryview(decompress_zstd_frame(tails, tail_bytes))
     if len(tails) != tail_bytes:
         raise ValueError(
             "the payloads in the block have another length than recorded in the block's length "
             "table"
         )
-    return Block(place, lengths, rest[heads_at : heads_at + of_heads], width, tails)
+    return DecodedEntryBlock(place, lengths, rest[heads_at : heads_at + of_heads], width, tails)
 
 
-class Block:
+class DecodedEntryBlock:
     """A decrypted and parsed block of consecutive entries. This class is thread-safe."""
 
     def __init__(
         self,
-        place: BlockRange,
+        place: BlockEntryRange,
         lengths: Int64Array,
         heads: memoryview,
         width: int,
@@ -236,7 +238,7 @@ class Block:
         self._tail_ends = self._tail_lengths.cumsum()
 
     @cached_property
-    def _heads(self) -> tuple[bytes, Int64Array]:
+    def _decompressed_metadata(self) -> tuple[bytes, Int64Array]:
         """The decompressed leading metadata of all Raft log entries in the block, and the offset at
         which each entry's metadata begins.
         """
@@ -255,7 +257,7 @@ class Block:
 
         Raises ValueError before iteration begins if the heads cannot be decompressed.
         """
-        (heads, starts), tails = self._heads, self._tails
+        (heads, starts), tails = self._decompressed_metadata, self._tails
         part = slice(lo - self.place.first, hi - self.place.first)
         numbers = (starts, self._head_lengths, self._tail_ends, self._tail_lengths)
         return (
@@ -265,7 +267,7 @@ class Block:
             )
         )
 
-    def tails(self, indexes: Int64Array, lengths: Int64Array) -> Bytes | None:
+    def join_entry_payloads(self, indexes: Int64Array, lengths: Int64Array) -> BytesLike | None:
         """Return the last `lengths[i]` bytes of each Raft log entry `indexes[i]` in this block,
         concatenated, without decompressing the entries' metadata.
 
@@ -279,4 +281,4 @@ class Block:
         apart = np.flatnonzero(starts[1:] != ends[:-1])
         if not len(apart):
             return self._tails[int(starts[0]) : int(ends[-1])]
-        return joined(self._tails, starts[np.append(0, apart + 1)], ends[np.append(apart, -1)])
+        return join_slices(self._tails, starts[np.append(0, apart + 1)], ends[np.append(apart, -1)])

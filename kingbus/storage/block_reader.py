@@ -15,11 +15,11 @@ from kingbus.crc import crc32
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.block import (
     BLOCK_PREFIX_BYTES,
-    Block,
-    BlockRange,
+    BlockEntryRange,
+    DecodedEntryBlock,
     decode_block,
+    get_block_payload_offset,
     read_block_entry_count,
-    tails_offset,
 )
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
@@ -33,7 +33,7 @@ from kingbus.storage.record import (
 )
 from kingbus.storage.segment import EntryRunLocation, SegmentHeader
 
-__all__ = ["BlockReader", "read_block", "read_plain_tails"]
+__all__ = ["BlockReader", "read_block", "read_unverified_block_payloads"]
 
 CACHED_BLOCKS_MAX: Final = 8
 CACHED_BLOCK_BYTES_MAX: Final = 512 << 10
@@ -44,7 +44,7 @@ large entry, which no reader asks for twice.
 
 def read_block(
     files: FileSystem, fd: int, path: Path, run: EntryRunLocation
-) -> tuple[BlockRange, bytes, int, int]:
+) -> tuple[BlockEntryRange, bytes, int, int]:
     """Read one block of Raft log entries from a compacted segment file, at the location `run`, and
     verify its checksums.
 
@@ -79,11 +79,11 @@ def read_block(
         raise CorruptRecordError(path, run.offset, f"{what}: {error}") from None
     if first + count != run.stop:
         raise CorruptRecordError(path, run.offset, f"{what} has {count} entries")
-    place = BlockRange(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
+    place = BlockEntryRange(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
     return place, body, flags, crc
 
 
-def read_plain_tails(
+def read_unverified_block_payloads(
     files: FileSystem, fd: int, run: EntryRunLocation, size: int, *, last: bool
 ) -> bytes:
     """Read the first `size` bytes of the entry payloads in a block of Raft log entries, or the last
@@ -98,7 +98,7 @@ def read_plain_tails(
     start = (
         max(RECORD_HEADER_STRUCT.unpack_from(head)[3] - size, 0)
         if last
-        else tails_offset(head[HEADER_BYTES:])
+        else get_block_payload_offset(head[HEADER_BYTES:])
     )
     return files.pread(fd, size, run.offset + HEADER_BYTES + start)
 
@@ -111,16 +111,16 @@ class BlockReader:
     def __init__(self, files: FileSystem) -> None:
         self._files = files
         self._lock = Lock()
-        self._opened: OrderedDict[tuple[bytes, int, int], Block] = OrderedDict()
+        self._opened: OrderedDict[tuple[bytes, int, int], DecodedEntryBlock] = OrderedDict()
 
     def read(
         self, fd: int, path: Path, header: SegmentHeader, run: EntryRunLocation, keys: Keyring
-    ) -> Block:
+    ) -> DecodedEntryBlock:
         """Read the block of Raft log entries at the location `run`, verify its checksum, and
         decrypt and decompress the block.
 
-        This call blocks on disk I/O. Raises CorruptRecordError, or SealedLogError if the encryption
-        key is missing.
+        This call blocks on disk I/O. Raises CorruptRecordError, or MissingEncryptionKeyError if the
+        encryption key is missing.
         """
         place, body, flags, crc = read_block(self._files, fd, path, run)
         name = header.segment_id, run.first, crc
@@ -131,7 +131,7 @@ class BlockReader:
                 return block
         cipher = None
         if header.key_id:
-            keys.require(header.key_id, path)
+            keys.require_key(header.key_id, path)
             cipher = keys.cipher(header.key_id, header.segment_id)
         try:
             block = decode_block(body, flags, cipher, place)

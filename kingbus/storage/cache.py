@@ -70,7 +70,7 @@ class EntryCache:
             del held[self._first]
             self._first += 1
 
-    def trim(self, applied: int) -> None:
+    def evict_applied_entries(self, applied: int) -> None:
         """Evict the oldest already applied Raft log entries from the cache, until the applied
         entries take at most `CACHED_APPLIED_BYTES_MAX`.
 

@@ -13,17 +13,22 @@ from pathlib import Path
 from kingbus.storage.errors import CorruptRecordError, WrongIdentityError
 from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
 from kingbus.storage.record import SyncedMark
-from kingbus.storage.replay import SCAN_READ_BYTES, SegmentScanner, examine_tail, read_idle_mark
+from kingbus.storage.replay import (
+    SCAN_READ_BYTES,
+    SegmentScanner,
+    examine_tail,
+    read_idle_sync_mark,
+)
 from kingbus.storage.segment import SYNC_MARK_FILE, Segment, parse_segment_sequence, read_header
 
 __all__ = [
-    "FoundLog",
+    "ScannedLogDirectory",
     "TornTail",
+    "check_for_torn_write",
     "check_segment_owner",
-    "check_tail",
     "discard_torn",
     "find_log",
-    "get_idle_synced_offset",
+    "get_synced_offset_from_idle_mark",
     "has_incomplete_first_write",
     "log_has_raft_state",
     "rewrite_unsynced_tail",
@@ -44,14 +49,14 @@ class TornTail:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FoundLog:
+class ScannedLogDirectory:
     """The files found in a Raft log's directory: the log's segments in order, the result of
     scanning the last segment, and obsolete segment files that are no longer part of the log.
     """
 
     segments: list[Segment]
-    replay: SegmentScanner
-    replaced: list[Path]
+    last_segment_scan: SegmentScanner
+    obsolete_segment_paths: list[Path]
 
 
 def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, SegmentScanner] | None:
@@ -87,12 +92,12 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
         files.close(fd)
 
 
-def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
+def find_log(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
     """Find the segment files that form the Raft log in a directory, by following each segment's
     link to its predecessor. Returns None if there is no segment.
 
     No file is changed. Raises CorruptRecordError if a segment is missing or its header is damaged,
-    and NewerFormatError. Use `check_tail` to check that the last segment ends correctly.
+    and NewerFormatError. Use `check_for_torn_write` to check that the last segment ends correctly.
     """
     last = scan_last_segment(files, directory)
     if last is None:
@@ -126,13 +131,17 @@ def find_log(files: FileSystem, directory: Path) -> FoundLog | None:
             )
         segment = _load_segment(files, paths.pop(sequence))
         segments.append(segment)
-    return FoundLog(segments=segments[::-1], replay=replay, replaced=list(paths.values()))
+    return ScannedLogDirectory(
+        segments=segments[::-1],
+        last_segment_scan=replay,
+        obsolete_segment_paths=list(paths.values()),
+    )
 
 
 def _check_last_segment_tail(files: FileSystem, segment: Segment, replay: SegmentScanner) -> None:
     fd = files.open(segment.path)
     try:
-        check_tail(files, fd, segment, replay)
+        check_for_torn_write(files, fd, segment, replay)
     finally:
         files.close(fd)
 
@@ -146,7 +155,7 @@ def _load_segment(files: FileSystem, path: Path) -> Segment:
         files.close(fd)
 
 
-def check_tail(
+def check_for_torn_write(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
 ) -> TornTail | None:
     """Check the bytes after the last valid record of the Raft log's newest segment file, to tell an
@@ -160,8 +169,8 @@ def check_tail(
     # the process stopped just before it created the next segment file.
     tail = examine_tail(files, fd, segment.header, replay.end)
     reason = replay.fault or "zeros where a record should be"
-    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
-    synced = max(tail.synced, get_idle_synced_offset(segment, idle))
+    idle = read_idle_sync_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    synced = max(tail.synced_offset, get_synced_offset_from_idle_mark(segment, idle))
     if idle is not None and idle.position > segment.sequence:
         raise CorruptRecordError(
             segment.path,
@@ -188,7 +197,7 @@ def check_tail(
     return TornTail(path=segment.path, offset=replay.end, cut_bytes=tail.bytes, reason=reason)
 
 
-def get_idle_synced_offset(segment: Segment, idle: SyncedMark | None) -> int:
+def get_synced_offset_from_idle_mark(segment: Segment, idle: SyncedMark | None) -> int:
     """Return the offset up to which `segment` was known to be durable when the Raft log was last
     idle.
 
@@ -211,8 +220,8 @@ def rewrite_unsynced_tail(
     before each write records that offset, and after a clean shutdown the separate mark file covers
     everything. The bytes stay the same, so a crash during the rewrite does no harm.
     """
-    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
-    synced = max(replay.synced, replay.head_end, get_idle_synced_offset(segment, idle))
+    idle = read_idle_sync_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    synced = max(replay.synced, replay.head_end, get_synced_offset_from_idle_mark(segment, idle))
     for at in range(synced, replay.end, SCAN_READ_BYTES):
         data = files.pread(fd, min(SCAN_READ_BYTES, replay.end - at), at)
         write_all(files, fd, [data], at)
@@ -290,13 +299,13 @@ def _scan_single_segment(directory: Path, files: FileSystem) -> SegmentScanner |
         return True
     found = find_log(files, directory)
     if found is None:
-        idle = read_idle_mark(files, directory / SYNC_MARK_FILE)
+        idle = read_idle_sync_mark(files, directory / SYNC_MARK_FILE)
         if idle is not None:
             gone = f"it names segment number {idle.position}, which is missing"
             raise CorruptRecordError(directory / SYNC_MARK_FILE, 0, gone)
         return None
-    if found.replay.hard_state.is_empty:
+    if found.last_segment_scan.hard_state.is_empty:
         # The Raft log has no term or vote. Raise CorruptRecordError if that record was written and
         # then destroyed, because the log must not be taken for a new one.
-        _check_last_segment_tail(files, found.segments[-1], found.replay)
-    return found.replay
+        _check_last_segment_tail(files, found.segments[-1], found.last_segment_scan)
+    return found.last_segment_scan

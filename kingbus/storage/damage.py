@@ -20,42 +20,46 @@ segment has failed. This is enough time for replicas that can switch nodes to mo
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
-class Damage:
+class SegmentDamage:
     """The corruption found in one Raft log segment file. `text` is the error message, and is empty
     as long as corruption is only suspected.
     """
 
     segment: Segment
     text: str = ""
-    obstacle: str = ""
+    repair_failure_reason: str = ""
     """The reason why the last attempt to repair this segment file failed, or an empty string."""
 
 
 class DamagedSegmentTracker:
-    """Keeps one `Damage` for each damaged segment among `segments`. This class is thread-safe."""
+    """Keeps one `SegmentDamage` for each damaged segment among `segments`. This class is
+    thread-safe.
+    """
 
     def __init__(self, segments: Callable[[], Sequence[Segment]]) -> None:
         self._segments = segments
-        self._found: dict[Segment, Damage] = {}
+        self._found: dict[Segment, SegmentDamage] = {}
         self.wake: Callable[[], None] | None = None
         """The callback that wakes the repair task for each newly damaged segment, if there is such
         a task.
         """
         self._failed_reads: dict[int | Segment, tuple[Path, int, str]] = {}
 
-    def note(self, segment: Segment, error: CorruptRecordError | None = None) -> None:
+    def record_damage(self, segment: Segment, error: CorruptRecordError | None = None) -> None:
         """Record that a segment is damaged, or only suspected of damage if there is no `error`.
 
-        If a repair task exists, `error.wait_seconds` is set to tell the reader how long to wait for
-        the repair.
+        If a repair task exists, `error.repair_wait_seconds` is set to tell the reader how long to
+        wait for the repair.
         """
-        new, wake = Damage(segment=segment), self.wake
+        new, wake = SegmentDamage(segment=segment), self.wake
         damage = self._found.setdefault(segment, new)
         if error is not None:
             damage.text = str(error)
             if wake is not None:
-                error.wait_seconds = (
-                    FAILED_REPAIR_WAIT_SECONDS if damage.obstacle else REPAIR_WAIT_SECONDS
+                error.repair_wait_seconds = (
+                    FAILED_REPAIR_WAIT_SECONDS
+                    if damage.repair_failure_reason
+                    else REPAIR_WAIT_SECONDS
                 )
         if damage is new and wake is not None:
             wake()
@@ -63,9 +67,9 @@ class DamagedSegmentTracker:
     def forget(self, segment: Segment) -> None:
         """Forget the damage of a segment that was repaired or is no longer in the log."""
         self._found.pop(segment, None)
-        self.allow_reads()
+        self.clear_failed_reads()
 
-    def allow_reads(self) -> None:
+    def clear_failed_reads(self) -> None:
         """Forget which reads of the Raft log have failed on corrupt data, so that
         `fail_fast_if_damaged` lets those reads go to the disk again.
         """
@@ -89,7 +93,7 @@ class DamagedSegmentTracker:
                 failed[read] = error.path, error.offset, error.what
             raise
 
-    def all(self) -> list[Damage]:
+    def all(self) -> list[SegmentDamage]:
         """Return the damage of all segments that are still in the log, in the order of
         discovery.
         """
@@ -101,8 +105,8 @@ class DamagedSegmentTracker:
     def __contains__(self, segment: Segment) -> bool:
         return segment in self._found
 
-    def persist(self) -> bool:
+    def has_unrepairable_damage(self) -> bool:
         """Return whether the Raft log has a damaged segment file that an attempted repair has
         failed to mend.
         """
-        return any(each.text and each.obstacle for each in self.all())
+        return any(each.text and each.repair_failure_reason for each in self.all())

@@ -35,7 +35,7 @@ from rocksdict import (
 
 from kingbus.durable_files import make_directory
 from kingbus.log import get_logger
-from kingbus.storage.ballast import Ballast
+from kingbus.storage.ballast import DiskBallastFile
 from kingbus.storage.database_errors import (
     is_disk_full_error,
     translate_open_error,
@@ -44,13 +44,13 @@ from kingbus.storage.database_errors import (
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
 from kingbus.storage.rocksdb_log import check_rocksdb_logs
 
-__all__ = ["DAMAGE_MARKER_FILE", "Batch", "Database", "directory_bytes"]
+__all__ = ["DAMAGE_MARKER_FILE", "Database", "DatabaseWriteBatch", "directory_bytes"]
 
 _log = get_logger("storage")
 
 WRITE_BUFFER_BYTES = 8 << 20
 WRITE_BUFFER_BYTES_MIN = 256 << 10
-WRITE_BUFFER_DIVISOR = 8
+DISK_TO_WRITE_BUFFER_RATIO = 8
 """One RocksDB write buffer takes at most 1/8 of the disk space that is set aside for the database.
 The write-ahead log then has room for three buffers, and the rest of the space is for table files.
 """
@@ -68,7 +68,7 @@ file (the emergency space) was deleted. The database cannot be read meanwhile, s
 after this time.
 """
 REOPEN_PAUSE_SECONDS = 0.1
-FLUSH_SECONDS_MAX = 2.0
+FLUSH_WAIT_SECONDS_MAX = 2.0
 FLUSH_POLL_SECONDS = 0.005
 DAMAGE_MARKER_FILE = "DAMAGED"
 """The name of the file in RocksDB's directory in which kingbus records the damage that it found."""
@@ -77,7 +77,7 @@ DAMAGE_MARKER_FILE = "DAMAGED"
 def _build_rocksdb_options(disk_bytes: int | None) -> Options:
     buffer = WRITE_BUFFER_BYTES
     if disk_bytes is not None:
-        buffer = max(min(buffer, disk_bytes // WRITE_BUFFER_DIVISOR), WRITE_BUFFER_BYTES_MIN)
+        buffer = max(min(buffer, disk_bytes // DISK_TO_WRITE_BUFFER_RATIO), WRITE_BUFFER_BYTES_MIN)
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_write_buffer_size(buffer)
@@ -106,7 +106,7 @@ def _build_rocksdb_options(disk_bytes: int | None) -> Options:
     return options
 
 
-class Batch:
+class DatabaseWriteBatch:
     """Changes that are written in order and atomically. A batch can be written repeatedly."""
 
     __slots__ = ("_steps",)
@@ -124,11 +124,11 @@ class Batch:
         """Delete all keys from `start` up to, but not including, `stop`."""
         self._steps.append((WriteBatch.delete_range, (start, stop)))
 
-    def extend(self, other: "Batch") -> None:
+    def extend(self, other: "DatabaseWriteBatch") -> None:
         """Append the changes of another batch to this batch."""
         self._steps += other._steps  # noqa: SLF001 - of its own kind
 
-    def made(self) -> WriteBatch:
+    def to_rocksdb_batch(self) -> WriteBatch:
         """Build a new RocksDB `WriteBatch` from the changes, because RocksDB accepts each batch
         only once.
         """
@@ -141,8 +141,8 @@ class Batch:
 class Database:
     """An open RocksDB database. Any thread may read, but only one thread at a time may write.
 
-    RocksDB's handle is used only inside `_use`, and an iterator never outlives the call that
-    created it.
+    RocksDB's handle is used only inside `_borrow_rocksdb_handle`, and an iterator never outlives
+    the call that created it.
     """
 
     def __init__(
@@ -150,7 +150,7 @@ class Database:
         path: Path,
         *,
         disk_bytes: int | None = None,
-        ballast: Ballast | None = None,
+        ballast: DiskBallastFile | None = None,
         read_only: bool = False,
     ) -> None:
         """Open or create a database.
@@ -177,7 +177,7 @@ class Database:
         except StorageError:
             raise
         except Exception as error:
-            raise self._marked(translate_open_error(path, error)) from error
+            raise self._record_if_corruption(translate_open_error(path, error)) from error
 
     def _open(self) -> Rdict:
         try:
@@ -203,7 +203,7 @@ class Database:
         return Rdict(str(self.path), options)
 
     @contextmanager
-    def _use(self) -> Iterator[Rdict]:
+    def _borrow_rocksdb_handle(self) -> Iterator[Rdict]:
         with self._gate:
             if self._lost:
                 raise StorageError(self._lost)
@@ -239,7 +239,7 @@ class Database:
                 self._reopen_and_retry(self._ballast, operation, change)
 
     def _reopen_and_retry(
-        self, ballast: Ballast, operation: str, change: Callable[[], None]
+        self, ballast: DiskBallastFile, operation: str, change: Callable[[], None]
     ) -> None:
         deadline = time.monotonic() + REGAIN_SECONDS
         while not self._lost:
@@ -263,7 +263,7 @@ class Database:
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key does not exist."""
         try:
-            with self._use() as db:
+            with self._borrow_rocksdb_handle() as db:
                 value = db.get(key)
         except Exception as error:
             raise self._translate_error("reading", error) from error
@@ -290,7 +290,7 @@ class Database:
     def _iterate_items(self, key: bytes, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
         # The iterator must not outlive this call, because it would keep the database's lock.
         try:
-            with self._use() as db:
+            with self._borrow_rocksdb_handle() as db:
                 last = key
                 for found, value in db.items(backwards=backwards, from_key=key):
                     assert isinstance(found, bytes)
@@ -302,11 +302,11 @@ class Database:
         except Exception as error:
             raise self._translate_error("reading", error) from error
 
-    def new_batch(self) -> Batch:
+    def new_batch(self) -> DatabaseWriteBatch:
         """Return an empty batch to fill and pass to `write`."""
-        return Batch()
+        return DatabaseWriteBatch()
 
-    def write(self, batch: Batch, *, sync: bool = False) -> None:
+    def write(self, batch: DatabaseWriteBatch, *, sync: bool = False) -> None:
         """Write a batch atomically. Raises FatalStorageError if that fails.
 
         With `sync` it blocks until this batch and all before it are durable. Other threads can read
@@ -314,9 +314,9 @@ class Database:
         """
         self._retry_if_disk_full("writing", partial(self._write, batch, sync=sync))
 
-    def _write(self, batch: Batch, *, sync: bool) -> None:
-        made = batch.made()
-        with self._use() as db:
+    def _write(self, batch: DatabaseWriteBatch, *, sync: bool) -> None:
+        made = batch.to_rocksdb_batch()
+        with self._borrow_rocksdb_handle() as db:
             db.write(made)
             if sync:
                 # RocksDB's write option `sync` is avoided, because the binding would hold the
@@ -330,7 +330,7 @@ class Database:
         self._retry_if_disk_full("syncing", self._sync)
 
     def _sync(self) -> None:
-        with self._use() as db:
+        with self._borrow_rocksdb_handle() as db:
             db.flush_wal(sync=True)
 
     def flush(self) -> None:
@@ -338,7 +338,7 @@ class Database:
         self._retry_if_disk_full("flushing", self._flush)
 
     def _flush(self) -> None:
-        with self._use() as db:
+        with self._borrow_rocksdb_handle() as db:
             db.flush()
 
     @contextmanager
@@ -351,7 +351,7 @@ class Database:
         """
         try:
             self._flush_in_background()
-            with self._use() as db:
+            with self._borrow_rocksdb_handle() as db:
                 Checkpoint(db).create_checkpoint(str(path))
         except Exception as error:
             failure = self._translate_error("copying", error)
@@ -363,20 +363,20 @@ class Database:
             with closing(Database(path, read_only=True)) as copy:
                 yield copy
         except (DamagedDatabaseError, CorruptRecordError) as error:
-            raise self._marked(DamagedDatabaseError(self.path, str(error))) from error
+            raise self._record_if_corruption(DamagedDatabaseError(self.path, str(error))) from error
 
     def _flush_in_background(self) -> None:
-        """Start a background flush of RocksDB's write buffers, and wait up to `FLUSH_SECONDS_MAX`
-        for the flush to finish.
+        """Start a background flush of RocksDB's write buffers, and wait up to
+        `FLUSH_WAIT_SECONDS_MAX` for the flush to finish.
 
         This runs before a checkpoint is created. The checkpoint would otherwise do the flush itself
         while holding Python's GIL, which stalls all other threads.
         """
-        with self._use() as db:
+        with self._borrow_rocksdb_handle() as db:
             db.flush(wait=False)
-        deadline = time.monotonic() + FLUSH_SECONDS_MAX
+        deadline = time.monotonic() + FLUSH_WAIT_SECONDS_MAX
         while time.monotonic() < deadline:
-            with self._use() as db:
+            with self._borrow_rocksdb_handle() as db:
                 if not db.property_int_value("rocksdb.num-immutable-mem-table"):
                     return
             time.sleep(FLUSH_POLL_SECONDS)
@@ -384,7 +384,7 @@ class Database:
     def verify(self) -> None:
         """Read all keys, so that RocksDB checks every block. Blocks."""
         try:
-            with self._use() as db:
+            with self._borrow_rocksdb_handle() as db:
                 _raise_iterator_error(db, _find_last_readable_key(db), backwards=False)
         except Exception as error:
             raise self._translate_error("reading", error) from error
@@ -419,9 +419,9 @@ class Database:
                     raise
 
     def _translate_error(self, operation: str, error: Exception) -> StorageError:
-        return self._marked(translate_operation_error(self.path, operation, error))
+        return self._record_if_corruption(translate_operation_error(self.path, operation, error))
 
-    def _marked(self, error: StorageError) -> StorageError:
+    def _record_if_corruption(self, error: StorageError) -> StorageError:
         """Return `error`, after recording any damage in the DAMAGED file for the next start."""
         if isinstance(error, DamagedDatabaseError) and not self.is_read_only:
             self.damage = str(error)

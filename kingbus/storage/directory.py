@@ -16,8 +16,8 @@ from kingbus.durable_files import replace_file
 from kingbus.storage.crash_scan import has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.errors import (
     CorruptRecordError,
+    DiskFullError,
     NewerFormatError,
-    NoRoomError,
     StorageError,
     WrongIdentityError,
 )
@@ -34,16 +34,16 @@ from kingbus.storage.layout import (
     UNUSED_DIRECTORY_FILE_NAMES,
 )
 from kingbus.storage.switch import finish_atomic_file_changes
-from kingbus.texts import unreadable
+from kingbus.texts import describe_json_error
 
-__all__ = ["FORMAT_VERSION", "DataDirectory", "Identity"]
+__all__ = ["FORMAT_VERSION", "DataDirectory", "NodeIdentity"]
 
 FORMAT_VERSION = 1
 _FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
+class NodeIdentity:
     """The name, member id and cluster id of the node that owns a data directory. `created` is an
     RFC 3339 time, for information only.
 
@@ -60,7 +60,7 @@ class Identity:
     former_ids: tuple[int, ...] = ()
 
     @property
-    def served_id(self) -> int:
+    def original_cluster_id(self) -> int:
         """The cluster id from which the server id and server UUID that replicas see are derived. It
         stays the same after `--force-new-cluster`.
         """
@@ -101,7 +101,7 @@ class Identity:
                 former_ids=tuple(int(each, 16) for each in fields.get("former_ids", ())),
             )
         except (TypeError, KeyError, AttributeError) as error:
-            raise ValueError(f"not an identity: {unreadable(error)}") from None
+            raise ValueError(f"not an identity: {describe_json_error(error)}") from None
 
 
 def _identity_checksum(fields: dict[str, object]) -> str:
@@ -117,7 +117,7 @@ class DataDirectory:
         self.path = path
         self._files = LocalFileSystem()
         self._lock: int | None = lock
-        self._identity: Identity | None = None
+        self._identity: NodeIdentity | None = None
 
     @classmethod
     def open_or_create(cls, path: Path) -> Self:
@@ -240,7 +240,7 @@ class DataDirectory:
         except OSError as error:
             raise StorageError(f"cannot empty {self.path}: {error}") from error
 
-    def finish_restore(self, identity: Identity) -> None:
+    def finish_restore(self, identity: NodeIdentity) -> None:
         """Complete a restore by writing the member's identity and removing the `restoring` marker.
 
         Everything else in the directory must already be durable. This call blocks.
@@ -259,13 +259,13 @@ class DataDirectory:
         return aside
 
     @property
-    def identity(self) -> Identity | None:
+    def identity(self) -> NodeIdentity | None:
         """The name, member id and cluster id of the node that owns this data directory, or None
         until the node has created or joined a cluster.
         """
         return self._identity
 
-    def set_identity(self, identity: Identity) -> None:
+    def set_identity(self, identity: NodeIdentity) -> None:
         """Write the member's identity durably. This call blocks.
 
         Raises WrongIdentityError if the directory already has a different identity, because ids
@@ -280,7 +280,7 @@ class DataDirectory:
         self.write_file(IDENTITY_FILE, identity.encode())
         self._identity = identity
 
-    def replace_identity(self, identity: Identity) -> None:
+    def replace_identity(self, identity: NodeIdentity) -> None:
         """Durably overwrite the node's name and ids in the data directory, when a new cluster is
         forced. This call blocks.
         """
@@ -316,7 +316,8 @@ class DataDirectory:
     def write_file(self, name: str, data: bytes, *, mode: int = 0o640) -> None:
         """Replace a small file of the directory as a whole, durably. Blocks.
 
-        Raises StorageError, and NoRoomError on a full disk; the previous file is still there then.
+        Raises StorageError, and DiskFullError on a full disk; the previous file is still there
+        then.
         """
         target = self.path / name
         try:
@@ -324,7 +325,7 @@ class DataDirectory:
         except OSError as error:
             problem = f"cannot write {target}: {error}"
             if is_out_of_disk_space(error):
-                raise NoRoomError(problem, hint="free some space") from error
+                raise DiskFullError(problem, hint="free some space") from error
             raise StorageError(problem) from error
 
     def _check_format(self) -> None:
@@ -369,7 +370,7 @@ def remove_damaged_databases(path: Path) -> None:
         shutil.rmtree(aside, ignore_errors=True)
 
 
-def read_identity_file(directory: Path) -> Identity | None:
+def read_identity_file(directory: Path) -> NodeIdentity | None:
     """Read a data directory's identity without locking the directory, or return None if it has
     none.
 
@@ -377,7 +378,7 @@ def read_identity_file(directory: Path) -> Identity | None:
     """
     path = directory / IDENTITY_FILE
     try:
-        return Identity.decode(path.read_bytes())
+        return NodeIdentity.decode(path.read_bytes())
     except FileNotFoundError:
         return None
     except (OSError, ValueError) as error:

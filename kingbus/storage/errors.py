@@ -8,11 +8,11 @@ __all__ = [
     "CorruptRecordError",
     "DamagedDatabaseError",
     "DirectoryInUseError",
+    "DiskFullError",
     "FatalStorageError",
+    "MissingEncryptionKeyError",
     "NewerFormatError",
-    "NoRoomError",
     "NotEnoughSpaceError",
-    "SealedLogError",
     "StorageError",
     "WrongIdentityError",
 ]
@@ -33,7 +33,7 @@ class CorruptRecordError(StorageError):
         "not start, run `kingbus storage repair --data-dir DIR --from ADMIN_URL`. If that fails, "
         f"{REPLACE_MEMBER_ADVICE}"
     )
-    wait_seconds = 0.0
+    repair_wait_seconds = 0.0
     """How long a reader should keep retrying the read, because the node is repairing its log."""
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
@@ -71,7 +71,7 @@ class NotEnoughSpaceError(StorageError):
     hint = "free some space, use another data-dir, or make segment-size smaller"
 
 
-class NoRoomError(StorageError):
+class DiskFullError(StorageError):
     """The file system is full. Nothing was changed, and the operation may be retried later."""
 
     hint = "free some space; this member then continues by itself"
@@ -83,7 +83,7 @@ class DirectoryInUseError(StorageError):
     hint = "stop that process first, or use another data-dir"
 
 
-class SealedLogError(StorageError):
+class MissingEncryptionKeyError(StorageError):
     """A part of the log cannot be read, because it is encrypted with a key that this node lacks."""
 
     hint = (

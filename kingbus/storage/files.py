@@ -26,7 +26,7 @@ __all__ = [
     "DescriptorPool",
     "FileSystem",
     "LocalFileSystem",
-    "ReplacedFile",
+    "ReplacedSegmentHandle",
     "is_out_of_disk_space",
     "open_descriptor",
     "remove_tree",
@@ -38,19 +38,19 @@ Buffer = bytes | bytearray | memoryview
 
 WRITE_BYTES_MAX = 1 << 30
 """The maximum number of bytes in one write system call. Linux itself stops a little below 2 GiB."""
-CLOSE_LATER_BYTES_MIN = 4 << 20
+BACKGROUND_CLOSE_BYTES_MIN = 4 << 20
 """Removed files of this size or more are closed in the background.
 
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
-CLOSE_LATER_FREE_SPACE_FACTOR = 4
+BACKGROUND_CLOSE_FREE_SPACE_FACTOR = 4
 """A removed file is closed at once, not in the background, if the free disk space is less than this
 many times the file's size.
 """
-CLOSE_LATER_FILES_MAX = 128
+BACKGROUND_CLOSE_FILES_MAX = 128
 
 _closer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
-_closer_places = BoundedSemaphore(CLOSE_LATER_FILES_MAX)
+_background_close_slots = BoundedSemaphore(BACKGROUND_CLOSE_FILES_MAX)
 _READ_AHEAD_BYTES = 128 << 10
 """The kernel's default limit for one read-ahead request. The rest of a larger request is
 ignored.
@@ -175,11 +175,13 @@ class LocalFileSystem:
     def close_deleted_file(self, fd: int) -> None:
         size, disk = self.size(fd), os.fstatvfs(fd)
         if (
-            size >= CLOSE_LATER_BYTES_MIN
-            and disk.f_bavail * disk.f_frsize >= CLOSE_LATER_FREE_SPACE_FACTOR * size
-            and _closer_places.acquire(blocking=False)
+            size >= BACKGROUND_CLOSE_BYTES_MIN
+            and disk.f_bavail * disk.f_frsize >= BACKGROUND_CLOSE_FREE_SPACE_FACTOR * size
+            and _background_close_slots.acquire(blocking=False)
         ):
-            _closer.submit(os.close, fd).add_done_callback(lambda _: _closer_places.release())
+            _closer.submit(os.close, fd).add_done_callback(
+                lambda _: _background_close_slots.release()
+            )
         else:
             os.close(fd)
 
@@ -353,7 +355,7 @@ def remove_tree(files: FileSystem, path: Path) -> None:
         files.unlink(path)
 
 
-class ReplacedFile:
+class ReplacedSegmentHandle:
     """Keeps a replaced segment file readable for readers that still hold offsets into the old file.
 
     Those readers keep a reference to this object, and the file is closed when the last reference is
@@ -363,7 +365,7 @@ class ReplacedFile:
     def __init__(self) -> None:
         self.fd: int | None = None
 
-    def keep(self, files: FileSystem, path: Path) -> None:
+    def keep_file_open(self, files: FileSystem, path: Path) -> None:
         """Open the file at `path` and keep it open. Call this before another file is renamed over
         it.
         """
@@ -396,7 +398,7 @@ class DescriptorPool:
         self._gone: set[Path] = set()
 
     @contextmanager
-    def use(self, path: Path, *, may_open: bool = True) -> Iterator[int]:
+    def borrow_descriptor(self, path: Path, *, may_open: bool = True) -> Iterator[int]:
         """Lend a descriptor of the file for the duration of the `with` block.
 
         Raises BlockingIOError if no descriptor is idle and `may_open` is false.
@@ -416,7 +418,7 @@ class DescriptorPool:
         finally:
             self._return_to_pool(path, fd)
 
-    def drop(self, path: Path) -> None:
+    def close_descriptors_of_file(self, path: Path) -> None:
         """Close the descriptors of a removed file. Descriptors in use are closed when they are
         returned.
         """

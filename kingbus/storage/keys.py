@@ -33,8 +33,8 @@ __all__ = [
     "extract_key_number",
     "file_key",
     "file_start_state_key",
-    "span_key",
-    "span_layout_key",
+    "span_byte_layout_key",
+    "span_summary_key",
 ]
 
 FORMAT_VERSION_KEY = b"v"
@@ -61,14 +61,14 @@ def batch_key(channel: int, index: int) -> bytes:
     return _ROW_KEY_STRUCT.pack(b"b", channel, index)
 
 
-def span_key(channel: int, index: int) -> bytes:
+def span_summary_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key of the summary of a span (a group of small Raft log entries that is
     read at once) that begins with entry `index`.
     """
     return _ROW_KEY_STRUCT.pack(b"n", channel, index)
 
 
-def span_layout_key(channel: int, index: int) -> bytes:
+def span_byte_layout_key(channel: int, index: int) -> bytes:
     """Return the RocksDB key of the byte layout of a span (a group of small Raft log entries that
     is read at once) that ends with entry `index`.
     """

@@ -49,11 +49,11 @@ REMOVED_MARKER_FILE: Final = "removed.json"
 LOST_LOG_MARKER_FILE: Final = "forgot.json"
 """The marker file that says that the member lost its log and then started with an empty log."""
 
-UNCONFIRMED_START_FILE: Final = "unconfirmed"
+UNCONFIRMED_EMPTY_LOG_FILE: Final = "unconfirmed"
 """A marker file that exists while a node that started with an empty Raft log has not yet confirmed
 that it is really new, and has not lost an earlier log.
 """
-LOGINS_FROM_INDEX_FILE: Final = "logins-from"
+LOGIN_BARRIER_INDEX_FILE: Final = "logins-from"
 """The file with the Raft log index that a lagging node must apply before it accepts client logins,
 so that the node does not use outdated user accounts.
 """
@@ -79,7 +79,7 @@ PEER_TLS_FILE: Final = "peer-tls"
 is needed because a node that has just joined, or installed a snapshot, may not have that setting in
 its Raft log yet.
 """
-AUTHORITY_FILE: Final = "authority"
+CERTIFICATE_AUTHORITY_FILE: Final = "authority"
 """The file that records the key id and generation number of the cluster's certificate authority.
 The file is written only after that authority has changed.
 """
@@ -88,24 +88,24 @@ PASSWORD_DIGESTS_FILE: Final = "passwords-read"
 REPLICA_POSITIONS_FILE: Final = "replicas-seen"
 """The file with the replicas' last known positions, which must survive a restart of all members."""
 
-FILES_CREATED_ON_OPEN: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
+FILES_CREATED_BEFORE_JOINING: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
 """The files and directories that a starting node creates before any cluster has accepted the node.
 They are listed in the order in which they must be removed.
 """
-MEMBER_FILE_NAMES: Final = (
+FILES_CREATED_AS_MEMBER: Final = (
     COPY_DIRECTORY,
     LOG_DIRECTORY,
     LOG_START_FILE,
     STATE_DIRECTORY,
     KEY_FILE,
     PEER_TLS_FILE,
-    AUTHORITY_FILE,
+    CERTIFICATE_AUTHORITY_FILE,
     PASSWORD_DIGESTS_FILE,
     REPLICA_POSITIONS_FILE,
-    LOGINS_FROM_INDEX_FILE,
+    LOGIN_BARRIER_INDEX_FILE,
     REMOVED_MARKER_FILE,
     LOST_LOG_MARKER_FILE,
-    UNCONFIRMED_START_FILE,
+    UNCONFIRMED_EMPTY_LOG_FILE,
     IDENTITY_FILE,
     JOINED_MEMBERS_FILE,
 )

@@ -3,19 +3,19 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from kingbus.storage.block import HeadLengthFunction
-from kingbus.storage.errors import NoRoomError, StorageError
+from kingbus.storage.block import MetadataLengthFunction
+from kingbus.storage.errors import DiskFullError, StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.repair import RepairResult, SegmentRepair
-from kingbus.storage.repair_source import Fetch, RepairSource
+from kingbus.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
 from kingbus.storage.segment import Segment, SegmentIndex
 
 
 def repair_segment(
     store: LogStore,
     segment: Segment,
-    fetch: Fetch,
-    head_bytes: HeadLengthFunction,
+    fetch: FetchEntriesFunction,
+    head_bytes: MetadataLengthFunction,
     pause: Callable[[], None] = lambda: None,
 ) -> RepairResult | None:
     """Repair a closed segment and clear its recorded damage. Returns None if the segment was
@@ -25,7 +25,7 @@ def repair_segment(
     CompactedError if the segment is no longer in the log, and the errors of `fetch`.
     """
     files = store.files
-    source = RepairSource(
+    source = RepairEntryProvider(
         fetch=fetch,
         keys=store.keys,
         head_bytes=head_bytes,
@@ -44,12 +44,12 @@ def repair_segment(
 
             repair = SegmentRepair(files, fd, seen, after, source)
             try:
-                if not repair.in_place(pause):
+                if not repair.repair_in_place(pause):
                     # Take space for the repair even if `reserve-data-size` is used up, because the
                     # damage may be delaying a purge.
                     store.reserve_temporary_space(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
-                        raise NoRoomError(
+                        raise DiskFullError(
                             "the disk has no room for a repaired copy of the damaged Raft log "
                             "segment"
                         )
@@ -57,7 +57,7 @@ def repair_segment(
             finally:
                 store.reserve_temporary_space(0, to="repair")
                 if repair.fault is not None:
-                    store.damages.note(segment, repair.fault)
+                    store.damages.record_damage(segment, repair.fault)
     except OSError as error:
         raise StorageError(f"cannot repair {segment.path}: {error}") from error
     store.damages.forget(segment)

@@ -31,7 +31,7 @@ from kingbus.inputs.units import format_size
 from kingbus.problems import Problem
 from kingbus.raft.storage import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
-from kingbus.storage.appender import Appender, Change
+from kingbus.storage.appender import Appender, LogWriteResult
 from kingbus.storage.at_rest import (
     PLAIN_LOG_ENCODING,
     Keyring,
@@ -39,14 +39,14 @@ from kingbus.storage.at_rest import (
     LogEncodingStatus,
 )
 from kingbus.storage.crash_scan import TornTail
-from kingbus.storage.errors import FatalStorageError, NoRoomError, StorageError
+from kingbus.storage.errors import DiskFullError, FatalStorageError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
-from kingbus.storage.note_seal import open_note, seal_note
-from kingbus.storage.open_log import LogOpener, OpenLog, read_log
+from kingbus.storage.note_seal import encrypt_span_summary, open_note
+from kingbus.storage.open_log import LogOpener, OpenedLogState, open_log_read_only
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
-from kingbus.storage.stored_entries import StoredEntries
+from kingbus.storage.stored_entries import RaftLogReader
 
 __all__ = ["LogStore", "LogWrite", "TornTail"]
 
@@ -78,7 +78,7 @@ class LogWrite:
     must_sync: bool = True
 
 
-class LogStore(StoredEntries):
+class LogStore(RaftLogReader):
     """The log of one node. Created by `LogStore.open`."""
 
     def __init__(
@@ -126,7 +126,7 @@ class LogStore(StoredEntries):
         self._conf = (0, ConfState())
 
         self._appender: Appender | None = None
-        self._unpublished: tuple[LogWrite, Change] | None = None
+        self._unpublished: tuple[LogWrite, LogWriteResult] | None = None
         # These are the start and end offsets of the entry that `write_single_entry` has written but
         # readers cannot see yet.
         self._steady: tuple[int, int] | None = None
@@ -159,8 +159,8 @@ class LogStore(StoredEntries):
         are kept. The caller should log the result's `problems` and `torn_tail`.
 
         Raises DirectoryInUseError, NotEnoughSpaceError, CorruptRecordError, NewerFormatError,
-        WrongIdentityError, SealedLogError if a segment is encrypted with an unknown key, and
-        StorageError if the directory cannot be used at all.
+        WrongIdentityError, MissingEncryptionKeyError if a segment is encrypted with an unknown key,
+        and StorageError if the directory cannot be used at all.
         """
         if reserve_bytes < 2 * segment_bytes:
             raise StorageError(
@@ -212,8 +212,8 @@ class LogStore(StoredEntries):
         """Open the log of a stopped node for a tool; changes nothing on disk. Blocks.
 
         Ignores an unsynced tail, which `open` would cut off. Raises the same errors as `open`,
-        including SealedLogError if none of `keys` opens a segment, and StorageError if there is no
-        log.
+        including MissingEncryptionKeyError if none of `keys` opens a segment, and StorageError if
+        there is no log.
         """
         files = files or LocalFileSystem()
         store = cls(
@@ -228,7 +228,7 @@ class LogStore(StoredEntries):
         try:
             store._file_lock = files.lock(directory / LOCK_FILE)
             try:
-                store._take(read_log(files, directory, store.keys))
+                store._take(open_log_read_only(files, directory, store.keys))
             except BaseException:
                 store.abandon()
                 raise
@@ -236,7 +236,7 @@ class LogStore(StoredEntries):
             raise StorageError(f"cannot read the log in {directory}: {error}") from error
         return store
 
-    def _take(self, opened: OpenLog) -> None:
+    def _take(self, opened: OpenedLogState) -> None:
         """Initialize this object with the segment files, Raft state and encryption keys that were
         found when the Raft log was opened.
         """
@@ -274,7 +274,7 @@ class LogStore(StoredEntries):
         most one sync. This call blocks.
 
         Readers see nothing of the write until `publish` is called. Raises FatalStorageError if the
-        disk fails, after which the process must end. Raises NoRoomError if the disk is full;
+        disk fails, after which the process must end. Raises DiskFullError if the disk is full;
         nothing was changed then, and the write may be repeated.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
@@ -292,7 +292,7 @@ class LogStore(StoredEntries):
                 restart=write.snapshot is not None,
                 sync=write.must_sync or write.snapshot is not None,
             )
-        except NoRoomError:
+        except DiskFullError:
             raise
         except OSError as error:
             raise self._fail("writing the log", error) from error
@@ -335,9 +335,9 @@ class LogStore(StoredEntries):
         """
         appender = self._require_appender()
         try:
-            if appender.active in self.damages:
-                with suppress(NoRoomError):
-                    self._show(appender.end_segment())
+            if appender.active_segment in self.damages:
+                with suppress(DiskFullError):
+                    self._publish_write_result(appender.start_new_segment())
             self._delete_obsolete_segments()
             return appender.note_idle()
         except OSError as error:
@@ -349,7 +349,7 @@ class LogStore(StoredEntries):
 
         The caller must first have synced the results of applying those entries to the RocksDB
         database. Readers see the new start of the log at once. This call blocks, and raises
-        NoRoomError if the disk is full.
+        DiskFullError if the disk is full.
         """
         assert self._unpublished is None and self._steady is None, "publish the write before"
         assert index <= self._last_index + 1, (index, self._last_index)
@@ -365,9 +365,9 @@ class LogStore(StoredEntries):
         )
         try:
             change = appender.append(log_start=start)
-            change.obsolete += appender.drop_segments_before(index)
+            change.obsolete_segments += appender.drop_segments_before(index)
             change.segments = tuple(appender.segments)
-            self._show(change)
+            self._publish_write_result(change)
             with self._lock:
                 self._checked.forget_before(index)
             self._delete_obsolete_segments()
@@ -408,7 +408,7 @@ class LogStore(StoredEntries):
                     holding.callback(self._files.close_deleted_file, self._files.open(segment.path))
                 with self._naming:
                     self._files.unlink(segment.path)
-            self._pool.drop(segment.path)
+            self._pool.close_descriptors_of_file(segment.path)
             removed = True
         if removed:
             self._files.sync_directory(self._directory)
@@ -432,7 +432,11 @@ class LogStore(StoredEntries):
         with self._lock:
             self._loans[to] = size
             self._lent_bytes = sum(self._loans.values())
-        if size and self.spare_bytes < self.packing_bytes and (appender := self._appender):
+        if (
+            size
+            and self.unused_disk_budget_bytes < self.packing_bytes
+            and (appender := self._appender)
+        ):
             appender.delete_preallocated_segment()
 
     def publish(self, write: LogWrite) -> None:
@@ -444,7 +448,7 @@ class LogStore(StoredEntries):
         if write.snapshot is not None:
             self._cache.clear()
             self._conf = (change.log_start.conf_index, change.log_start.conf_state)
-        self._show(change)
+        self._publish_write_result(change)
         self._cache.add(write.entries)
         with self._lock:
             if write.snapshot is not None:
@@ -474,27 +478,27 @@ class LogStore(StoredEntries):
             self._checked.add(index, index + 1)
         self._cache.add_next_entry(entry)
 
-    def _show(self, change: Change) -> None:
+    def _publish_write_result(self, change: LogWriteResult) -> None:
         with self._lock:
-            for segment, index, end, size in change.indexes:
+            for segment, index, end, size in change.complete_segment_indexes:
                 segment.index, segment.end, segment.file_bytes = index, end, size
-            if change.tail is not None:
-                assert change.active.index is not None
-                change.active.index.merge(change.tail)
-            change.active.end = change.active.file_bytes = change.end
+            if change.index_additions is not None:
+                assert change.active_segment.index is not None
+                change.active_segment.index.merge(change.index_additions)
+            change.active_segment.end = change.active_segment.file_bytes = change.end
             self._hard_state = change.hard_state
             self._log_start = change.log_start
             self._last_index = change.last_index
             self._active_bytes = change.end
             if change.segments is not None:
                 self._set_segments(change.segments)
-        self._obsolete.extend(change.obsolete)
+        self._obsolete.extend(change.obsolete_segments)
 
     def note_applied(self, index: int) -> None:
         """Report that the Raft log is applied up to entry `index`, so that the memory cache may
         evict those entries.
         """
-        self._cache.trim(index)
+        self._cache.evict_applied_entries(index)
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
         """Record the Raft configuration as of an applied index, unless a newer configuration is
@@ -545,7 +549,7 @@ class LogStore(StoredEntries):
         return self._segment_bytes
 
     @property
-    def spare_bytes(self) -> int:
+    def unused_disk_budget_bytes(self) -> int:
         """The bytes of the configured disk space (`reserve-data-size`) that are left after the
         database, the log's segment files and the preallocated next segment.
         """
@@ -574,24 +578,24 @@ class LogStore(StoredEntries):
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
         return LogEncodingSettings(level=int(header.transforms and key is None), key=key)
 
-    def seal_note(self, data: bytes) -> bytes:
+    def encrypt_span_summary(self, data: bytes) -> bytes:
         """Encode a summary of Raft log entries (such as their table names) for storage in the
         database.
 
         The summary is encrypted if any log entries are encrypted. This method is thread-safe.
         """
         key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
-        return seal_note(data, self.keys, key_id)
+        return encrypt_span_summary(data, self.keys, key_id)
 
     def open_note(self, stored: bytes) -> bytes | None:
-        """Decode a stored summary of Raft log entries that `seal_note` has encoded, or return None
-        if it cannot be decrypted.
+        """Decode a stored summary of Raft log entries that `encrypt_span_summary` has encoded, or
+        return None if it cannot be decrypted.
 
         This method is thread-safe.
         """
         return open_note(stored, self.keys)
 
-    def at_rest_status(self) -> LogEncodingStatus:
+    def get_encoding_status(self) -> LogEncodingStatus:
         """Report the compression and encryption settings and statistics of this log, without
         blocking.
         """

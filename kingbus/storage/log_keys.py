@@ -11,7 +11,7 @@ from kingbus.security.secrets import ClusterSecret, SecretError
 from kingbus.storage.at_rest import Keyring, LogEncryptionKey
 from kingbus.storage.layout import KEY_FILE
 
-__all__ = ["log_keys", "log_keys_of_file"]
+__all__ = ["load_log_keys_from_file", "log_keys"]
 
 
 def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
@@ -24,10 +24,10 @@ def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
         secret = configured or ClusterSecret.load(data_dir / KEY_FILE)
     except SecretError:
         return Keyring()
-    return Keyring(LogEncryptionKey.of(each) for each in (secret, *secret.others))
+    return Keyring(LogEncryptionKey.of(each) for each in (secret, *secret.decrypt_only_keys))
 
 
-def log_keys_of_file(data_dir: Path, key_file: Path | None) -> Keyring:
+def load_log_keys_from_file(data_dir: Path, key_file: Path | None) -> Keyring:
     """Derive the log's encryption keys from `key_file`, or from the data directory if it is None.
 
     Raises SecretError if `key_file` is invalid.

@@ -20,7 +20,7 @@ place of a segment id, so that the summaries have their own key.
 """
 
 
-def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
+def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
     """Encode a summary of Raft log entries for the database, encrypted with the key `key_id` unless
     that id is empty.
     """

@@ -10,15 +10,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus.inputs.units import format_size
-from kingbus.problems import OTHER, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
 from kingbus.raft.types import HardState
 from kingbus.storage.appender import Appender
 from kingbus.storage.at_rest import Keyring, LogEncodingSettings
 from kingbus.storage.crash_scan import (
-    FoundLog,
+    ScannedLogDirectory,
     TornTail,
+    check_for_torn_write,
     check_segment_owner,
-    check_tail,
     find_log,
     rewrite_unsynced_tail,
 )
@@ -36,7 +36,7 @@ from kingbus.storage.segment import (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class OpenLog:
+class OpenedLogState:
     """The segment files and Raft state that were found when a Raft log was opened.
 
     `keys` are the encryption keys that the segments need. `torn_tail` describes the bytes of an
@@ -74,7 +74,7 @@ class LogOpener:
     may_preallocate: Callable[[int], bool]
     load_index: Callable[[Segment], SegmentIndex]
 
-    def run(self) -> OpenLog:
+    def run(self) -> OpenedLogState:
         """Open or create the log. The caller must hold the directory's lock. This call blocks."""
         files, directory = self.files, self.directory
         names = files.names(directory)
@@ -108,17 +108,17 @@ class LogOpener:
         try:
             if found is None:
                 appender.create()
-                appender.active.index = appender.index
+                appender.active_segment.index = appender.index
             else:
                 torn_tail = self._resume(appender, found)
-                for path in found.replaced:
+                for path in found.obsolete_segment_paths:
                     files.unlink(path)
-            appender.active.end = appender.active.file_bytes = appender.offset
+            appender.active_segment.end = appender.active_segment.file_bytes = appender.offset
             files.sync_directory(directory)
         except BaseException:
             appender.close()
             raise
-        return OpenLog(
+        return OpenedLogState(
             segments=appender.segments,
             log_start=appender.log_start,
             hard_state=appender.hard_state,
@@ -129,16 +129,16 @@ class LogOpener:
             appender=appender,
         )
 
-    def _resume(self, appender: Appender, found: FoundLog) -> TornTail | None:
-        files, replay = self.files, found.replay
+    def _resume(self, appender: Appender, found: ScannedLogDirectory) -> TornTail | None:
+        files, replay = self.files, found.last_segment_scan
         appender.segments = found.segments
         appender.hard_state = replay.hard_state
         appender.log_start = replay.log_start
-        active = appender.active
+        active = appender.active_segment
         active.index = replay.index
         fd = files.open(active.path, write=True)
         try:
-            torn_tail = check_tail(files, fd, active, replay)
+            torn_tail = check_for_torn_write(files, fd, active, replay)
             # The previous process may have crashed before syncing its last valid records. Those
             # records now count as part of the Raft log, so write them again to make sure that they
             # reach the disk.
@@ -182,7 +182,7 @@ class LogOpener:
             # Open the log anyway, so that the node can serve the stored entries.
             return [
                 Problem(
-                    code=OTHER,
+                    code=GENERIC_WARNING_CODE,
                     text=problem,
                     action="free space on the disk of the data directory, and restart this node",
                 )
@@ -197,7 +197,7 @@ class LogOpener:
         return []
 
 
-def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
+def open_log_read_only(files: FileSystem, directory: Path, keys: Keyring) -> OpenedLogState:
     """Open the log of a stopped node for reading, without changing any file.
 
     This call blocks. Raises StorageError if there is no log, and the errors of `LogStore.open`.
@@ -205,14 +205,14 @@ def read_log(files: FileSystem, directory: Path, keys: Keyring) -> OpenLog:
     found = find_log(files, directory)
     if found is None:
         raise StorageError(f"{directory} holds no log")
-    replay, last = found.replay, found.segments[-1]
+    replay, last = found.last_segment_scan, found.segments[-1]
     fd = files.open(last.path)
     try:
-        torn_tail = check_tail(files, fd, last, replay)
+        torn_tail = check_for_torn_write(files, fd, last, replay)
     finally:
         files.close(fd)
     last.index, last.end = replay.index, replay.end
-    return OpenLog(
+    return OpenedLogState(
         segments=found.segments,
         log_start=replay.log_start,
         hard_state=replay.hard_state,
@@ -228,12 +228,12 @@ def select_required_keys(
     """Return a keyring with only the encryption keys that these Raft log segments need.
 
     `more` adds further required key ids, each with a path to name in an error. Raises
-    SealedLogError if a required key is missing from `keys`.
+    MissingEncryptionKeyError if a required key is missing from `keys`.
     """
     needed = dict(more or {})
     for segment in segments:
         needed.setdefault(segment.header.key_id, segment.path)
     needed.pop("", None)
     for key_id, path in needed.items():
-        keys.require(key_id, path)
-    return keys.only(needed)
+        keys.require_key(key_id, path)
+    return keys.select_keys(needed)

@@ -14,7 +14,7 @@ from kingbus.crc import crc32
 from kingbus.raft.types import Entry
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import BlockRange, HeadLengthFunction, decode_block, pack_block
+from kingbus.storage.block import BlockEntryRange, MetadataLengthFunction, decode_block, pack_block
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, write_all
 from kingbus.storage.record import BODY_BYTES_MAX, RecordKind, pack_header
@@ -50,7 +50,7 @@ class PackedWriter:
         *,
         keys: Keyring,
         level: int,
-        head_bytes: HeadLengthFunction,
+        head_bytes: MetadataLengthFunction,
         block_bytes: int = TARGET_BLOCK_BYTES,
     ) -> None:
         assert header.packed
@@ -84,12 +84,12 @@ class PackedWriter:
                 self._waiting_bytes = len(entry.data)
             waiting.append(entry)
 
-    def copy(self, place: BlockRange, body: bytes, flags: int) -> None:
+    def append_encoded_block(self, place: BlockEntryRange, body: bytes, flags: int) -> None:
         """Append a block of Raft log entries without encoding it again. The block must come from a
         file with the same segment header.
         """
         self._write_pending_entries()
-        self._put(place, body, flags)
+        self._write_block_record(place, body, flags)
 
     def finish(self) -> None:
         """Write the last block and the segment's index, and sync the file."""
@@ -118,11 +118,11 @@ class PackedWriter:
                 "while compacting a Raft log segment, the block that begins at entry "
                 f"{place.first} cannot be read back"
             )
-        self._put(place, body, flags)
+        self._write_block_record(place, body, flags)
         entries.clear()
         self._waiting_bytes = 0
 
-    def _put(self, place: BlockRange, body: bytes, flags: int) -> None:
+    def _write_block_record(self, place: BlockEntryRange, body: bytes, flags: int) -> None:
         head, self._previous = pack_header(
             previous=self._previous,
             body_crc=crc32(body),

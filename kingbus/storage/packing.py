@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.raft.storage import CompactedError, UnavailableError
-from kingbus.storage.block import HeadLengthFunction
+from kingbus.storage.block import MetadataLengthFunction
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import is_out_of_disk_space
 from kingbus.storage.log import LogStore
@@ -26,24 +26,24 @@ from kingbus.storage.segment import (
 
 __all__ = ["Packing"]
 
-PACKABLE_ENTRY_BYTES_MAX: Final = 4 << 10
+PACK_AVERAGE_ENTRY_BYTES_MAX: Final = 4 << 10
 """A Raft log segment is rewritten in compact (packed) form only if its entries average at most this
 size. Packing saves about 280 bytes per entry, which is less than a sixteenth of a larger entry, and
 large entries are better left as they are for `sendfile`.
 """
-COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
+PACK_COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
 """If compression is on, a Raft log segment is rewritten in compact (packed) form if its entries
-average at most this size. The limit is above `PACKABLE_ENTRY_BYTES_MAX`, because a block of entries
-compresses much better than single entries do.
+average at most this size. The limit is above `PACK_AVERAGE_ENTRY_BYTES_MAX`, because a block of
+entries compresses much better than single entries do.
 """
-SPARE_SEGMENT_DIVISOR: Final = 4
+FREE_SPACE_MARGIN_DIVISOR: Final = 4
 """While a Raft log segment is being compacted, the disk must keep room for the log's next segment
 file plus a margin. The margin is the segment size divided by this number.
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _PackedCopy:
+class _SegmentPackingProgress:
     """The progress of rewriting one Raft log segment in compact (packed) form. `at` is the index of
     the next entry to copy, and `stop` the first index after the segment.
     """
@@ -63,7 +63,7 @@ class Packing:
     def __init__(
         self,
         store: LogStore,
-        head_bytes: HeadLengthFunction,
+        head_bytes: MetadataLengthFunction,
         *,
         block_bytes: int = TARGET_BLOCK_BYTES,
     ) -> None:
@@ -73,14 +73,14 @@ class Packing:
         self._head_bytes = head_bytes
         self._block_bytes = block_bytes
         self._fd: int | None = None
-        self._copy: _PackedCopy | None = None
+        self._copy: _SegmentPackingProgress | None = None
         self._refused: set[int] = set()
 
-    def has_work(self, applied: int) -> bool:
+    def has_segment_to_pack(self, applied: int) -> bool:
         """Return whether a Raft log segment is being rewritten in compact (packed) form, or is
         ready for that. This call never blocks.
         """
-        return self._copy is not None or self._next(applied) is not None
+        return self._copy is not None or self._choose_segment_to_pack(applied) is not None
 
     def step(self, applied: int) -> bool:
         """Do one small step of compacting a Raft log segment, by copying at most 128 entries.
@@ -90,13 +90,19 @@ class Packing:
         blocks. Raises StorageError if a segment cannot be read or written; that segment is tried
         again only after a repair.
         """
-        found = (self._copy.segment, self._copy.stop) if self._copy else self._next(applied)
+        found = (
+            (self._copy.segment, self._copy.stop)
+            if self._copy
+            else self._choose_segment_to_pack(applied)
+        )
         if found is None:
             return False
         segment, stop = found
         try:
             return (
-                self._advance(self._copy) if self._copy else self._begin_packed_copy(segment, stop)
+                self._continue_packing_segment(self._copy)
+                if self._copy
+                else self._begin_packed_copy(segment, stop)
             )
         # Give up on this segment, because it was purged or replaced by a snapshot meanwhile.
         except (CompactedError, UnavailableError):
@@ -126,7 +132,7 @@ class Packing:
                 self._files.close_deleted_file(fd)
         self._store.packing_bytes = 0
 
-    def _next(self, applied: int) -> tuple[Segment, int] | None:
+    def _choose_segment_to_pack(self, applied: int) -> tuple[Segment, int] | None:
         """Choose the next Raft log segment to compact, and return it with the first log index after
         the segment, or None if no segment qualifies.
 
@@ -134,7 +140,9 @@ class Packing:
         cache.
         """
         store = self._store
-        limit = COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else PACKABLE_ENTRY_BYTES_MAX
+        limit = (
+            PACK_COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else PACK_AVERAGE_ENTRY_BYTES_MAX
+        )
         last = min(applied, store.initial_state()[0].commit)
         first = store.first_index()
         for segment, stop in reversed(store.closed_segments()):
@@ -151,7 +159,7 @@ class Packing:
 
     def _spare_bytes(self) -> int:
         store = self._store
-        spare, segment = store.spare_bytes, store.segment_bytes
+        spare, segment = store.unused_disk_budget_bytes, store.segment_bytes
         if store.preallocates or spare > 2 * segment:
             return spare
         return (
@@ -160,14 +168,14 @@ class Packing:
             else spare + segment
         )
 
-    def _has_disk_for(self, size: int) -> bool:
+    def _has_free_disk_space_for(self, size: int) -> bool:
         store = self._store
-        spare = store.segment_bytes + store.segment_bytes // SPARE_SEGMENT_DIVISOR
+        spare = store.segment_bytes + store.segment_bytes // FREE_SPACE_MARGIN_DIVISOR
         return not store.is_out_of_room and self._files.free_bytes(store.directory) >= spare + size
 
     def _begin_packed_copy(self, segment: Segment, stop: int) -> bool:
         store, files = self._store, self._files
-        if self._spare_bytes() < 2 * self._block_bytes or not self._has_disk_for(
+        if self._spare_bytes() < 2 * self._block_bytes or not self._has_free_disk_space_for(
             segment.file_bytes
         ):
             return False
@@ -186,15 +194,15 @@ class Packing:
             head_bytes=self._head_bytes,
             block_bytes=self._block_bytes,
         )
-        self._copy = _PackedCopy(
+        self._copy = _SegmentPackingProgress(
             segment=segment, header=header, writer=writer, at=segment.first_index, stop=stop
         )
         return True
 
-    def _advance(self, copy: _PackedCopy) -> bool:
+    def _continue_packing_segment(self, copy: _SegmentPackingProgress) -> bool:
         store, writer = self._store, copy.writer
         room = self._spare_bytes() - writer.size
-        if room < 0 or not self._has_disk_for(0):
+        if room < 0 or not self._has_free_disk_space_for(0):
             self.discard()
             return False
         if copy.segment.first_index < store.first_index():
@@ -205,7 +213,7 @@ class Packing:
             # newest segment.
             return False
         if copy.at < copy.stop:
-            entries = store.read_run(copy.at, copy.stop)
+            entries = store.read_until_next_index_point(copy.at, copy.stop)
             writer.add(entries)
             copy.at += len(entries)
             store.packing_bytes = writer.size + self._block_bytes

@@ -37,7 +37,7 @@ __all__ = [
     "SyncedMark",
     "conf_state_from_pb",
     "conf_state_to_pb",
-    "pack_entry_framing",
+    "encode_records_around_entry",
     "pack_header",
     "pack_record",
     "snapshot_from_pb",
@@ -193,7 +193,7 @@ HARD_STATE_RECORD_KIND = int(RecordKind.HARD_STATE)
 SYNC_MARK_RECORD_KIND = int(RecordKind.SYNCED)
 
 
-def pack_entry_framing(
+def encode_records_around_entry(
     entry: Entry,
     *,
     length: int,

@@ -20,12 +20,12 @@ from kingbus.errors import REPLACE_MEMBER_ADVICE
 from kingbus.raft.types import Entry, HardState
 from kingbus.security.secrets import NONCE_BYTES
 from kingbus.storage.at_rest import LENGTH_BYTES, Keyring
-from kingbus.storage.block import HeadLengthFunction
+from kingbus.storage.block import MetadataLengthFunction
 from kingbus.storage.block_reader import read_block
 from kingbus.storage.crash_scan import (
-    check_tail,
+    check_for_torn_write,
     find_log,
-    get_idle_synced_offset,
+    get_synced_offset_from_idle_mark,
     scan_last_segment,
 )
 from kingbus.storage.errors import CorruptRecordError, StorageError
@@ -45,15 +45,15 @@ from kingbus.storage.record import (
     pack_header,
     pack_record,
 )
-from kingbus.storage.repair_source import Fetch, RepairSource
-from kingbus.storage.replay import SegmentScanner, read_idle_mark
+from kingbus.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
+from kingbus.storage.replay import SegmentScanner, read_idle_sync_mark
 from kingbus.storage.segment import (
     REPAIR_TEMP_FILE,
     SYNC_MARK_FILE,
     Segment,
     SegmentHeader,
     SegmentIndex,
-    is_complete,
+    is_segment_complete,
     pack_footer,
     parse_segment_sequence,
     read_footer,
@@ -93,11 +93,11 @@ class RepairResult:
 
 def repair_log(
     directory: Path,
-    fetch: Fetch,
+    fetch: FetchEntriesFunction,
     *,
     files: FileSystem | None = None,
     keys: Keyring | None = None,
-    head_bytes: HeadLengthFunction = len,
+    head_bytes: MetadataLengthFunction = len,
 ) -> Iterator[RepairResult]:
     """Repair the damaged Raft log of a stopped node with entries that `fetch` gets from another
     node, and yield each repair once it is synced.
@@ -106,10 +106,10 @@ def repair_log(
     length of an entry's leading metadata, which is needed to rebuild a compacted segment.
 
     Raises DirectoryInUseError, CannotRepairError, CorruptRecordError if a segment or its initial
-    records are lost, SealedLogError if data must be encrypted with a key that is not in `keys`, and
-    the errors of `fetch`.
+    records are lost, MissingEncryptionKeyError if data must be encrypted with a key that is not in
+    `keys`, and the errors of `fetch`.
     """
-    source = RepairSource(fetch=fetch, keys=keys or Keyring(), head_bytes=head_bytes)
+    source = RepairEntryProvider(fetch=fetch, keys=keys or Keyring(), head_bytes=head_bytes)
     files = files or LocalFileSystem()
     lock = files.lock(directory / LOCK_FILE)
     try:
@@ -121,7 +121,7 @@ def repair_log(
         found = find_log(files, directory)
         if found is None:
             raise StorageError(f"{directory} holds no log")
-        source = replace(source, start=found.replay.log_start)
+        source = replace(source, start=found.last_segment_scan.log_start)
         for segment, after in zip(found.segments, found.segments[1:], strict=False):
             if done := _repair_closed_segment(files, segment, after.header, source):
                 yield done
@@ -151,12 +151,12 @@ def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult
 
 
 def _repair_closed_segment(
-    files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairSource
+    files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairEntryProvider
 ) -> RepairResult | None:
     fd = files.open(segment.path, write=True)
     try:
         repair = SegmentRepair(files, fd, segment, after, source)
-        if not repair.in_place():
+        if not repair.repair_in_place():
             repair.rewrite(lambda new, _: files.rename(new, segment.path))
         return repair.done
     finally:
@@ -165,7 +165,7 @@ def _repair_closed_segment(
 
 class SegmentRepair:
     """Repairs one closed segment file of the Raft log with entries from another node. Call
-    `in_place` first, and then `rewrite` if damage remains.
+    `repair_in_place` first, and then `rewrite` if damage remains.
 
     Both methods block, and raise OSError and the errors of `source`. `fault` is the last damage
     found in the records, and `done` is the last repair made.
@@ -177,7 +177,7 @@ class SegmentRepair:
         fd: int,
         segment: Segment,
         after: SegmentHeader,
-        source: RepairSource,
+        source: RepairEntryProvider,
     ) -> None:
         self._files = files
         self._fd = fd
@@ -187,13 +187,15 @@ class SegmentRepair:
         self._replay = SegmentScanner(files, fd, segment.path, segment.header)
         self._footer = footer = read_footer(files, fd)
         self._index = (
-            footer[0] if footer and is_complete(segment.header, *footer, after) else segment.index
+            footer[0]
+            if footer and is_segment_complete(segment.header, *footer, after)
+            else segment.index
         )
         self._taken = 0
         self.fault: CorruptRecordError | None = None
         self.done: RepairResult | None = None
 
-    def in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
+    def repair_in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
         """Repair the Raft log segment without rewriting the file: restore its header, its footer,
         and each damaged record whose rebuilt bytes match the stored checksums.
 
@@ -207,7 +209,7 @@ class SegmentRepair:
         while True:
             for _ in replay.steps():
                 pause()
-            if is_complete(segment.header, replay.index, replay.end, self._after):
+            if is_segment_complete(segment.header, replay.index, replay.end, self._after):
                 break
             self.fault = CorruptRecordError(
                 segment.path, replay.end, replay.fault or "it is truncated"
@@ -221,7 +223,7 @@ class SegmentRepair:
             self._record_repair(
                 f"{what} was restored in the segment file, which was damaged at byte {replay.end}"
             )
-            replay.resume()
+            replay.resume_after_repair()
         if self._footer != (replay.index, replay.end):
             _write_footer(files, fd, replay.index, replay.end, replay.previous)
             self._record_repair(
@@ -280,7 +282,7 @@ class SegmentRepair:
         files, segment, source = self._files, self._segment, self._source
         header, known = segment.header, self._index or self._replay.index
         if header.key_id:
-            source.keys.require(header.key_id, segment.path)
+            source.keys.require_key(header.key_id, segment.path)
         # The segment header has one flag for "compressed or encrypted", so compress the rewritten
         # blocks in either case. That costs little for an encrypted segment, whose blocks must be
         # read whole anyway.
@@ -295,7 +297,7 @@ class SegmentRepair:
                 run = known.locate(at)
                 stop = min(stop, run.stop)
                 with suppress(CorruptRecordError):
-                    writer.copy(*read_block(files, self._fd, segment.path, run)[:3])
+                    writer.append_encoded_block(*read_block(files, self._fd, segment.path, run)[:3])
                     at = stop
             writer.add(self._fetch_from_peer(at, stop))
             self._taken += stop - at
@@ -353,7 +355,7 @@ class SegmentRepair:
     def _peer_entries_with_bodies(self, lo: int, hi: int) -> Iterator[tuple[Entry, bytes, int]]:
         for entry in self._fetch_from_peer(lo, hi):
             nonce = self._files.random_bytes(NONCE_BYTES)
-            bodies = self._source.bodies(self._segment, [entry], nonce)
+            bodies = self._source.iter_possible_record_bodies(self._segment, [entry], nonce)
             self._taken += 1
             yield entry, *min(bodies, key=lambda each: len(each[0]))
 
@@ -473,7 +475,7 @@ def _intact_entries(
 
 
 def _repair_last_segment(
-    files: FileSystem, directory: Path, source: RepairSource
+    files: FileSystem, directory: Path, source: RepairEntryProvider
 ) -> Iterator[RepairResult]:
     while True:
         found = scan_last_segment(files, directory)
@@ -483,10 +485,10 @@ def _repair_last_segment(
         fd = files.open(segment.path, write=True)
         try:
             try:
-                check_tail(files, fd, segment, replay)
+                check_for_torn_write(files, fd, segment, replay)
                 return
             except CorruptRecordError:
-                idle = read_idle_mark(files, directory / SYNC_MARK_FILE)
+                idle = read_idle_sync_mark(files, directory / SYNC_MARK_FILE)
                 if idle is not None and idle.position > segment.sequence:
                     # Give up, because a later segment file existed and is missing, which no repair
                     # of this file can mend.
@@ -511,7 +513,7 @@ class _DamagedRecordRebuilder:
         fd: int,
         segment: Segment,
         replay: SegmentScanner,
-        source: RepairSource,
+        source: RepairEntryProvider,
     ) -> None:
         self._files = files
         self._fd = fd
@@ -526,11 +528,11 @@ class _DamagedRecordRebuilder:
 
         Returns the record's kind and bytes, and how many entries came from the peer.
         """
-        if found := self._first_proven_candidate(
-            self._sync_mark_candidates(),
-            self._hard_state_candidates(),
-            self._log_start_candidates(),
-            self._entries(),
+        if found := self._find_matching_rebuilt_record(
+            self._guess_sync_mark_records(),
+            self._guess_hard_state_records(),
+            self._guess_log_start_records(),
+            self._guess_entry_records(),
         ):
             return found
         fault = self._replay.fault or "zeros where a record should be"
@@ -553,24 +555,24 @@ class _DamagedRecordRebuilder:
         own = (
             ()
             if self._segment.header.packed
-            else (self._sync_mark_candidates(), self._hard_state_candidates())
+            else (self._guess_sync_mark_records(), self._guess_hard_state_records())
         )
-        return self._first_proven_candidate(*own) or self._first_proven_candidate(
+        return self._find_matching_rebuilt_record(*own) or self._find_matching_rebuilt_record(
             self._candidates_for_entries(entries())
         )
 
-    def _first_proven_candidate(
+    def _find_matching_rebuilt_record(
         self, *kinds: Iterator[tuple[str, bytes, int, int]]
     ) -> tuple[str, bytes, int] | None:
         for what, record, crc, taken in chain(*kinds):
-            if self._is_original_record(record, crc):
+            if self._matches_original_record(record, crc):
                 is_there = self._files.pread(self._fd, len(record), self._at) == record
                 # If the file already contains exactly these bytes, the damage is elsewhere and
                 # writing them would repair nothing, so report failure.
                 return None if is_there else (what, record, taken)
         return None
 
-    def _is_original_record(self, record: bytes, crc: int) -> bool:
+    def _matches_original_record(self, record: bytes, crc: int) -> bool:
         """Return whether a rebuilt Raft log record provably equals the damaged original.
 
         Any of three facts proves that: the next record's header contains the rebuilt record's
@@ -590,10 +592,12 @@ class _DamagedRecordRebuilder:
         own = self._files.pread(self._fd, HEADER_BYTES, self._at)
         if len(own) == HEADER_BYTES and own == record[:HEADER_BYTES]:
             return True
-        return _idle_mark_ends_at(self._files, self._segment, end)
+        return _idle_sync_mark_has_offset(self._files, self._segment, end)
 
-    def _sync_mark_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
-        idle = _idle_mark_ends_at(self._files, self._segment, self._at + SYNC_MARK_RECORD_BYTES)
+    def _guess_sync_mark_records(self) -> Iterator[tuple[str, bytes, int, int]]:
+        idle = _idle_sync_mark_has_offset(
+            self._files, self._segment, self._at + SYNC_MARK_RECORD_BYTES
+        )
         # Search the whole segment for possible synced offsets only if the damaged record looks like
         # a sync mark, because the search is slow.
         around = self._files.pread(self._fd, SYNC_MARK_RECORD_BYTES + HEADER_BYTES, self._at)
@@ -613,7 +617,7 @@ class _DamagedRecordRebuilder:
             record, crc = pack_record(RecordKind.SYNCED, mark.pack(), self._previous)
             yield "a mark", record, crc, 0
 
-    def _hard_state_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _guess_hard_state_records(self) -> Iterator[tuple[str, bytes, int, int]]:
         known, index = self._replay.hard_state, self._replay.index
         terms = {known.term, max(known.term, index.last_term)}
         stop = min(index.last_index, known.commit + COMMIT_INDEX_GUESSES_MAX) + 1
@@ -622,7 +626,7 @@ class _DamagedRecordRebuilder:
             record, crc = pack_record(RecordKind.HARD_STATE, body, self._previous)
             yield "a hard state", record, crc, 0
 
-    def _log_start_candidates(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _guess_log_start_records(self) -> Iterator[tuple[str, bytes, int, int]]:
         """Yield guesses for a damaged LOG_START record, in which a purge stored the Raft log's new
         first index. Only indexes within the oldest segment file are tried.
         """
@@ -659,7 +663,7 @@ class _DamagedRecordRebuilder:
         stop = headers[1].first_index - 1 if len(headers) > 1 else self._replay.index.last_index + 1
         return headers[0], stop
 
-    def _entries(self) -> Iterator[tuple[str, bytes, int, int]]:
+    def _guess_entry_records(self) -> Iterator[tuple[str, bytes, int, int]]:
         # The damaged record holds either the next Raft log entry or, after a leader election, an
         # entry that overwrote uncommitted entries. So try the other node's entries from the next
         # index backwards; that node does not have the overwritten entries.
@@ -683,7 +687,9 @@ class _DamagedRecordRebuilder:
         # Reusing the nonce is safe, because the result is written only if it equals the original
         # ciphertext.
         nonce = self._files.pread(self._fd, NONCE_BYTES, self._at + HEADER_BYTES + LENGTH_BYTES)
-        for body, flags in self._source.bodies(self._segment, entries, nonce.ljust(NONCE_BYTES)):
+        for body, flags in self._source.iter_possible_record_bodies(
+            self._segment, entries, nonce.ljust(NONCE_BYTES)
+        ):
             header, crc = _record_header(kind, first, body, flags, self._previous)
             yield what, header + body, crc, len(entries)
 
@@ -698,9 +704,9 @@ def _read_record_kind(header: bytes) -> int:
     return int(RECORD_HEADER_STRUCT.unpack(header)[4])
 
 
-def _idle_mark_ends_at(files: FileSystem, segment: Segment, end: int) -> bool:
-    idle = read_idle_mark(files, segment.path.parent / SYNC_MARK_FILE)
-    return get_idle_synced_offset(segment, idle) == end
+def _idle_sync_mark_has_offset(files: FileSystem, segment: Segment, end: int) -> bool:
+    idle = read_idle_sync_mark(files, segment.path.parent / SYNC_MARK_FILE)
+    return get_synced_offset_from_idle_mark(segment, idle) == end
 
 
 def _list_record_boundaries(files: FileSystem, fd: int, begin: int, end: int) -> list[int]:

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 
 from kingbus.raft.types import Entry, EntryType
 from kingbus.storage.at_rest import EntryEncoder, Keyring, LogEncodingSettings
-from kingbus.storage.block import HeadLengthFunction, pack_block
+from kingbus.storage.block import MetadataLengthFunction, pack_block
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 
-Fetch = Callable[[int, int], Sequence[Entry]]
+FetchEntriesFunction = Callable[[int, int], Sequence[Entry]]
 """A function that fetches entries lo to hi-1 from a peer, or a prefix of them. It raises
 KingbusErrors.
 """
@@ -21,7 +21,7 @@ record its level.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RepairSource:
+class RepairEntryProvider:
     """Supplies the data for repairing a Raft log: fetches entries from another node, and compresses
     and encrypts them as the damaged file had them.
 
@@ -29,24 +29,24 @@ class RepairSource:
     fetched.
     """
 
-    fetch: Fetch
+    fetch: FetchEntriesFunction
     keys: Keyring
-    head_bytes: HeadLengthFunction
+    head_bytes: MetadataLengthFunction
     level: int = 0
     start: LogStart = field(default_factory=LogStart)
 
-    def bodies(
+    def iter_possible_record_bodies(
         self, segment: Segment, entries: Sequence[Entry], nonce: bytes
     ) -> Iterator[tuple[bytes, int]]:
         """Yield each (body, flags) with which these Raft log entries may have been stored in
         `segment`, one for each zstd level that may have been used.
 
         All results are encrypted with the same nonce, so at most one of them may be written to
-        disk. Raises SealedLogError if the segment's key is missing.
+        disk. Raises MissingEncryptionKeyError if the segment's key is missing.
         """
         header, one, cipher = segment.header, entries[0], None
         if header.key_id:
-            self.keys.require(header.key_id, segment.path)
+            self.keys.require_key(header.key_id, segment.path)
             cipher = self.keys.cipher(header.key_id, header.segment_id)
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
         for level in (

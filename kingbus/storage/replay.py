@@ -17,12 +17,17 @@ from kingbus.raft.types import Entry, HardState, encoded_size
 from kingbus.storage.at_rest import (
     KNOWN_ENCODING_FLAGS,
     LENGTH_BYTES,
-    SEALED,
+    RECORD_FLAG_ENCRYPTED,
     Keyring,
     decode_record_body,
     read_original_length,
 )
-from kingbus.storage.block import Block, BlockRange, decode_block, read_block_entry_count
+from kingbus.storage.block import (
+    BlockEntryRange,
+    DecodedEntryBlock,
+    decode_block,
+    read_block_entry_count,
+)
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
@@ -48,7 +53,7 @@ __all__ = [
     "SegmentScanner",
     "SegmentTail",
     "examine_tail",
-    "read_idle_mark",
+    "read_idle_sync_mark",
 ]
 
 SCAN_READ_BYTES = 1 << 20
@@ -125,15 +130,15 @@ class SegmentScanner:
         while not self._stopped:
             self._need = 0
             block = self._files.pread(self._fd, SCAN_READ_BYTES, self.end)
-            self._take(block)
+            self._scan_chunk(block)
             if self._need > len(block):
                 # Read again with a larger size, because the next record does not fit into one
                 # chunk.
                 block = self._files.pread(self._fd, self._need, self.end)
-                self._take(block)
+                self._scan_chunk(block)
             yield self.end
 
-    def resume(self) -> None:
+    def resume_after_repair(self) -> None:
         """Let the scan of the segment file continue after the damaged record at which the scan
         stopped has been repaired.
         """
@@ -143,7 +148,7 @@ class SegmentScanner:
         self.fault = fault
         self._stopped = True
 
-    def _take(self, block: bytes) -> None:
+    def _scan_chunk(self, block: bytes) -> None:
         """Verify and index all complete records in a chunk that was read from the segment file at
         the offset `end`. The scan stops at the first invalid record.
         """
@@ -235,7 +240,7 @@ class SegmentScanner:
                 self.unopened += count
             elif keys is not None:
                 cipher = keys.cipher(key_id, self._header.segment_id) if key_id else None
-                place = BlockRange(
+                place = BlockEntryRange(
                     first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type]
                 )
                 decode_block(body, flags, cipher, place).data(first, first)
@@ -254,7 +259,7 @@ class SegmentScanner:
         allow.
         """
         key_id, cipher = self._header.key_id, None
-        if flags & ~KNOWN_ENCODING_FLAGS or (flags & SEALED and not key_id):
+        if flags & ~KNOWN_ENCODING_FLAGS or (flags & RECORD_FLAG_ENCRYPTED and not key_id):
             self._stop_scan(
                 f"a Raft log entry is stored in the unknown format {flags:#x} (compression and "
                 "encryption flags)"
@@ -262,7 +267,7 @@ class SegmentScanner:
             return False
         if self._keys is None:
             return True
-        if flags & SEALED:
+        if flags & RECORD_FLAG_ENCRYPTED:
             if key_id not in self._keys:
                 self.unopened += 1
                 return True
@@ -335,11 +340,11 @@ class SegmentScanner:
 class SegmentTail:
     """What was found after the last valid record of the Raft log's newest segment file.
 
-    `synced` is the highest offset that any sync mark in that part records as synced to disk, or 0.
-    `bytes` is the length of that part, up to its last nonzero byte.
+    `synced_offset` is the highest offset that any sync mark in that part records as synced to disk,
+    or 0. `bytes` is the length of that part, up to its last nonzero byte.
     """
 
-    synced: int
+    synced_offset: int
     bytes: int
 
 
@@ -369,10 +374,10 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
         # Let consecutive chunks overlap, so that a sync mark that lies across their boundary is
         # found.
         position = files.find_next_data_offset(fd, position + SCAN_READ_BYTES)
-    return SegmentTail(synced=synced, bytes=reach)
+    return SegmentTail(synced_offset=synced, bytes=reach)
 
 
-def read_idle_mark(files: FileSystem, path: Path) -> SyncedMark | None:
+def read_idle_sync_mark(files: FileSystem, path: Path) -> SyncedMark | None:
     """Read the separate file that records how far the Raft log was synced when the log was last
     idle.
 
@@ -419,7 +424,7 @@ class EntryReader:
 
     The checksums of all headers and of all returned entries are verified, and damage raises
     CorruptRecordError. Data is decrypted and decompressed; a key that is not in `keys` raises
-    SealedLogError.
+    MissingEncryptionKeyError.
     """
 
     def __init__(self, files: FileSystem, max_size: int, *, keys: Keyring | None = None) -> None:
@@ -435,7 +440,7 @@ class EntryReader:
         self.full = False
 
     def collect_from_block(
-        self, block: Block, path: Path, run: EntryRunLocation, *, lo: int, hi: int
+        self, block: DecodedEntryBlock, path: Path, run: EntryRunLocation, *, lo: int, hi: int
     ) -> None:
         """Add Raft log entries `lo` to `hi` - 1 from a decoded block of a compacted segment to
         `entries`, stopping early at this reader's size limit.
@@ -462,7 +467,9 @@ class EntryReader:
         looking.
         """
         offset, at, expected = run.offset, 0, run.first
-        block = self._files.pread(fd, HEADER_BYTES if run.large else ENTRY_READ_BYTES, offset)
+        block = self._files.pread(
+            fd, HEADER_BYTES if run.is_single_large_entry else ENTRY_READ_BYTES, offset
+        )
         while expected < hi:
             if len(block) - at < HEADER_BYTES:
                 offset += at
@@ -537,10 +544,10 @@ class EntryReader:
         """Decrypt and decompress an entry's stored body, and return its data and checksum."""
         header, path, offset = place
         cipher = None
-        if flags & SEALED:
+        if flags & RECORD_FLAG_ENCRYPTED:
             if not header.key_id:
                 raise CorruptRecordError(path, offset, "a sealed entry in a segment without a key")
-            self._keys.require(header.key_id, path)
+            self._keys.require_key(header.key_id, path)
             cipher = self._keys.cipher(header.key_id, header.segment_id)
         try:
             return decode_record_body(

@@ -27,11 +27,11 @@ from pathlib import Path
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError, NewerFormatError
-from kingbus.storage.files import FileSystem, ReplacedFile
+from kingbus.storage.files import FileSystem, ReplacedSegmentHandle
 from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind, pack_record
 
 __all__ = [
-    "ENCODED_FORMAT_VERSION",
+    "ENCODED_SEGMENT_FORMAT_VERSION",
     "FORMAT_VERSION",
     "PACKED_FORMAT_VERSION",
     "PACKING_TEMP_FILE",
@@ -43,7 +43,7 @@ __all__ = [
     "Segment",
     "SegmentHeader",
     "SegmentIndex",
-    "is_complete",
+    "is_segment_complete",
     "pack_footer",
     "parse_segment_sequence",
     "read_footer",
@@ -53,7 +53,7 @@ __all__ = [
 ]
 
 FORMAT_VERSION = 1
-ENCODED_FORMAT_VERSION = 2
+ENCODED_SEGMENT_FORMAT_VERSION = 2
 """The format version of segments that may contain compressed or encrypted entries. An older program
 must refuse them, so that it does not mistake the stored bytes for data.
 """
@@ -91,7 +91,7 @@ _KEY_ID_STRUCT = struct.Struct("<8s")
 _ENCODING_FLAG_STRUCT = struct.Struct("<?3x")
 _HEADER_BYTES = {
     FORMAT_VERSION: SEGMENT_HEADER_BYTES,
-    ENCODED_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size,
+    ENCODED_SEGMENT_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size,
     PACKED_FORMAT_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID_STRUCT.size + _ENCODING_FLAG_STRUCT.size,
 }
 
@@ -147,7 +147,7 @@ class SegmentHeader:
         """The lowest format version that can describe the segment."""
         if self.packed:
             return PACKED_FORMAT_VERSION
-        return ENCODED_FORMAT_VERSION if self.transforms else FORMAT_VERSION
+        return ENCODED_SEGMENT_FORMAT_VERSION if self.transforms else FORMAT_VERSION
 
     @property
     def size(self) -> int:
@@ -222,7 +222,7 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         if version > FORMAT_VERSION
         else b""
     )
-    transforms, packed = version == ENCODED_FORMAT_VERSION, version == PACKED_FORMAT_VERSION
+    transforms, packed = version == ENCODED_SEGMENT_FORMAT_VERSION, version == PACKED_FORMAT_VERSION
     if packed:
         (transforms,) = _ENCODING_FLAG_STRUCT.unpack_from(
             data, _SEGMENT_HEADER_STRUCT.size + _KEY_ID_STRUCT.size
@@ -268,13 +268,14 @@ class EntryRunLocation:
     """The location of consecutive Raft log entries in a segment file: the entry with the index
     `first` is at the file offset `offset`, and the entries end before the index `stop`.
 
-    `large` says that there is only one entry, of 64 KiB or more, so reading ahead is useless.
+    `is_single_large_entry` says that there is only one entry, of 64 KiB or more, so reading ahead
+    is useless.
     """
 
     first: int
     offset: int
     stop: int
-    large: bool
+    is_single_large_entry: bool
 
 
 class SegmentIndex:
@@ -282,8 +283,8 @@ class SegmentIndex:
 
     Only some entries, the points, have their offset recorded. Entries are consecutive from one
     point to the next, and an entry that overwrote earlier entries is always a point. The index also
-    records where the Raft term changes. An object from `tail` holds only the additions of one
-    write.
+    records where the Raft term changes. An object from `new_empty_continuation` holds only the
+    additions of one write.
     """
 
     __slots__ = (
@@ -314,7 +315,7 @@ class SegmentIndex:
         self._last_point_offset = -POINT_BYTES
         self._since_point = 0
 
-    def tail(self) -> "SegmentIndex":
+    def new_empty_continuation(self) -> "SegmentIndex":
         """Return an empty offset index that continues where this segment index ends. A write
         collects its entries there, unseen by readers, and `merge` then adds them to this index.
         """
@@ -327,7 +328,7 @@ class SegmentIndex:
 
     def copy(self) -> "SegmentIndex":
         """Return an independent copy of this index."""
-        other = self.tail()
+        other = self.new_empty_continuation()
         other.cut = self.cut
         other.points = self.points[:]
         other.offsets = self.offsets[:]
@@ -387,7 +388,7 @@ class SegmentIndex:
         self._last_point_offset = tail._last_point_offset  # noqa: SLF001 - same class
         self._since_point = tail._since_point  # noqa: SLF001 - same class
 
-    def shortened(self, stop: int) -> "tuple[SegmentIndex, int] | None":
+    def find_truncation_point(self, stop: int) -> "tuple[SegmentIndex, int] | None":
         """Find a file offset at which this Raft log segment can be truncated while keeping all
         entries below the index `stop`.
 
@@ -415,7 +416,7 @@ class SegmentIndex:
 
     def term(self, index: int) -> int:
         """Return the Raft term of log entry `index`. The entry must have been added to this very
-        index object, which matters for the partial indexes that `tail` returns.
+        index object, which matters for the partial indexes that `new_empty_continuation` returns.
         """
         at = bisect_right(self.term_starts, index) - 1
         assert at >= 0, index
@@ -431,11 +432,11 @@ class SegmentIndex:
         first, offset = self.points[at], self.offsets[at]
         if at + 1 == len(self.points):
             return EntryRunLocation(
-                first=first, offset=offset, stop=self.last_index + 1, large=False
+                first=first, offset=offset, stop=self.last_index + 1, is_single_large_entry=False
             )
         stop = self.points[at + 1]
         large = stop == first + 1 and self.offsets[at + 1] - offset >= POINT_BYTES
-        return EntryRunLocation(first=first, offset=offset, stop=stop, large=large)
+        return EntryRunLocation(first=first, offset=offset, stop=stop, is_single_large_entry=large)
 
     def encode(self) -> bytes:
         """Encode the index as the body of an INDEX record."""
@@ -493,8 +494,8 @@ class Segment:
     `index` maps entries to file offsets, and is None for a closed segment whose index is not
     loaded. `end` is the offset at which the records end, as last published to readers. `file_bytes`
     is the size that counts against `reserve-data-size`. Compacting the segment changes `header`,
-    `index`, `file_bytes` and `former` together, under the readers' lock; `end` stays, because only
-    an uncompacted segment needs it.
+    `index`, `file_bytes` and `replaced_file_handle` together, under the readers' lock; `end` stays,
+    because only an uncompacted segment needs it.
     """
 
     path: Path
@@ -503,7 +504,7 @@ class Segment:
     end: int = 0
     file_bytes: int = 0
     rebuilt: bool = False
-    former: ReplacedFile = field(default_factory=ReplacedFile)
+    replaced_file_handle: ReplacedSegmentHandle = field(default_factory=ReplacedSegmentHandle)
 
     @property
     def first_index(self) -> int:
@@ -516,7 +517,9 @@ class Segment:
         return self.header.sequence
 
 
-def is_complete(header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader) -> bool:
+def is_segment_complete(
+    header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader
+) -> bool:
     """Return whether the records found in a closed Raft log segment reach as far as the next
     segment's header, `after`, says they must. `index` and `end` describe the records that were
     found.

@@ -26,8 +26,8 @@ from kingbus.pb import raft_pb2
 from kingbus.pb.record_pb2 import Members, RelayState, SnapshotData
 from kingbus.raft.types import HardState, Snapshot
 from kingbus.storage.crash_scan import find_log
-from kingbus.storage.directory import DataDirectory, Identity
-from kingbus.storage.errors import NoRoomError, StorageError
+from kingbus.storage.directory import DataDirectory, NodeIdentity
+from kingbus.storage.errors import DiskFullError, StorageError
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import LOG_START_FILE
 from kingbus.storage.log import LogStore, LogWrite
@@ -106,7 +106,7 @@ def finish_interrupted_snapshot(
     record = RelayState.FromString(state)
     # Carry on if the disk is full. The only consequence is that the database cannot be rebuilt from
     # the log until the next purge.
-    with suppress(NoRoomError):
+    with suppress(DiskFullError):
         write_start_file(directory, snapshot)
     database.finish_snapshot_install(snapshot, state=record, members=members)
     return snapshot
@@ -129,7 +129,7 @@ def _read_log_start(directory: DataDirectory) -> Snapshot | None:
     return decode_start_file(read_start_file(directory.path, directory.identity))
 
 
-def read_start_file(data_dir: Path, identity: Identity | None) -> bytes:
+def read_start_file(data_dir: Path, identity: NodeIdentity | None) -> bytes:
     """Read the `log-start` file, with its cluster id updated if a new cluster was forced since.
 
     Returns empty bytes if the file is missing or damaged. This call blocks.
@@ -164,7 +164,7 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
     found, identity = find_log(LocalFileSystem(), directory.log_path), directory.identity
     if found is None or identity is None:
         return False
-    start = found.replay.log_start.index
+    start = found.last_segment_scan.log_start.index
     if not start:
         return (
             not identity.former_ids

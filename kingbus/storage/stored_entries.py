@@ -18,13 +18,13 @@ from threading import Lock
 
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.raft.types import NO_LIMIT, Entry
-from kingbus.storage.at_rest import Bytes, Keyring
-from kingbus.storage.block_reader import BlockReader, read_plain_tails
+from kingbus.storage.at_rest import BytesLike, Keyring
+from kingbus.storage.block_reader import BlockReader, read_unverified_block_payloads
 from kingbus.storage.cache import EntryCache
 from kingbus.storage.checked import VerifiedEntryRanges
 from kingbus.storage.damage import DamagedSegmentTracker
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
+from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedSegmentHandle
 from kingbus.storage.record import LogStart
 from kingbus.storage.replay import EntryReader, SegmentScanner
 from kingbus.storage.segment import (
@@ -32,20 +32,20 @@ from kingbus.storage.segment import (
     Segment,
     SegmentHeader,
     SegmentIndex,
-    is_complete,
+    is_segment_complete,
     read_footer,
 )
-from kingbus.storage.stored_entry import StoredEntry
-from kingbus.storage.tails import Int64Array, read_entry_tails
+from kingbus.storage.stored_entry import EntryFileLocation
+from kingbus.storage.tails import Int64Array, read_payloads_from_file
 
 CACHED_SEGMENT_INDEXES_MAX = 64
 """The maximum number of closed segments whose index is cached. Each index takes about 64 KiB for a
 segment of 256 MiB.
 """
-ENTRY_RUN_BYTES_MAX = 1 << 20
+ENTRY_RUN_READ_BYTES_MAX = 1 << 20
 
 
-class StoredEntries:
+class RaftLogReader:
     """Finds and reads Raft log entries in the segment files. `LogStore` extends this class with
     writing.
     """
@@ -120,7 +120,7 @@ class StoredEntries:
         with self._lock:
             return list(zip(self._segments, self._starts[1:], strict=False))
 
-    def outline(self) -> tuple[LogStart, list[tuple[SegmentHeader, int, int]]]:
+    def describe_segments(self) -> tuple[LogStart, list[tuple[SegmentHeader, int, int]]]:
         """Return where the Raft log starts, and for each segment file, oldest first: its header,
         the first log index after the segment, and its size in bytes.
         """
@@ -128,9 +128,9 @@ class StoredEntries:
             pairs = zip(self._segments, (*self._starts[1:], self._last_index + 1), strict=True)
             return self._log_start, [(each.header, stop, each.file_bytes) for each, stop in pairs]
 
-    def open_segment(self, header: SegmentHeader) -> int | None:
-        """Open the Raft log segment file that has this `header`, which `outline` returned earlier,
-        and return its descriptor.
+    def open_segment_file(self, header: SegmentHeader) -> int | None:
+        """Open the Raft log segment file that has this `header`, which `describe_segments` returned
+        earlier, and return its descriptor.
 
         Returns None if the file has been rewritten or removed since. Raises OSError.
         """
@@ -139,20 +139,20 @@ class StoredEntries:
             return None if path is None else self._files.open(path)
 
     @property
-    def damage(self) -> str:
+    def corruption_message(self) -> str:
         """A description of the oldest damage that is neither repaired nor purged, or "" if there is
         none.
         """
         for each in self.damages.all():
             if each.text:
-                return f"{each.text} ({each.obstacle or 'it is being repaired'})"
+                return f"{each.text} ({each.repair_failure_reason or 'it is being repaired'})"
         return ""
 
-    def suspect(self, path: Path) -> None:
+    def request_segment_check(self, path: Path) -> None:
         """Ask the repair task to check the segment with this file name. This call never blocks."""
         for segment in self._segments:
             if segment.path.name == path.name:
-                self.damages.note(segment)
+                self.damages.record_damage(segment)
 
     def check_headers_and_footers(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
         """Check the headers and footers on disk of the segments that begin at an index from `lo` to
@@ -164,7 +164,7 @@ class StoredEntries:
         segments, first = self._segments, self.first_index()
         for segment in (each for each in segments if lo <= max(first, each.first_index) < hi):
             with self._lock:
-                header, former = segment.header.pack()[0], segment.former
+                header, former = segment.header.pack()[0], segment.replaced_file_handle
             with (
                 suppress(StorageError, CompactedError),
                 self._borrow_descriptor(segment, former) as fd,
@@ -174,7 +174,7 @@ class StoredEntries:
                 self._files.file_bytes(segment.path)
                 has_end = segment is segments[-1] or read_footer(self._files, fd)
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
-                    self.damages.note(segment)
+                    self.damages.record_damage(segment)
 
     def forget_verified_entries(self) -> None:
         """Require every entry to be verified again before it is sent directly from its file."""
@@ -198,7 +198,7 @@ class StoredEntries:
             seen, fd = replace(segment), self._files.open(segment.path, write=True, create=is_gone)
         try:
             yield fd, seen, after.header
-            self._pool.drop(segment.path)
+            self._pool.close_descriptors_of_file(segment.path)
         finally:
             self._files.close(fd)
 
@@ -245,14 +245,14 @@ class StoredEntries:
         """
         return self._read(lo, hi, max_bytes).entries
 
-    def read_run(self, lo: int, hi: int) -> list[Entry]:
+    def read_until_next_index_point(self, lo: int, hi: int) -> list[Entry]:
         """Read Raft log entries like `read`, but stop at the next offset that the segment's sparse
         index records.
 
         The next call can then begin there without skipping over records.
         """
         run = self._locate_entry_run(self._segment_at(lo)[0], lo)[2]
-        return self.read(lo, min(hi, run.stop), ENTRY_RUN_BYTES_MAX)
+        return self.read(lo, min(hi, run.stop), ENTRY_RUN_READ_BYTES_MAX)
 
     def read_with_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
         """Read Raft log entries from disk like `read`, and also return the file offset at which
@@ -274,18 +274,20 @@ class StoredEntries:
         offsets were taken. Returns None if the caller must use `read` instead. This call blocks, is
         thread-safe, and raises like `read`.
         """
-        parts: list[Bytes] = []
+        parts: list[BytesLike] = []
         first = 0
         while first < len(indexes):
             segment, stop_index = self._segment_at(int(indexes[first]))
             own = slice(first, int(indexes.searchsorted(stop_index)))
             with self._lock:
-                header, former = segment.header, segment.former
+                header, former = segment.header, segment.replaced_file_handle
             with self._borrow_descriptor(segment, former) as fd:
                 if header.packed:
                     found = self._read_packed_tails(segment, fd, indexes[own], lengths[own])
                 elif (places[own] >= lengths[own]).all():
-                    found = list(read_entry_tails(self._files, fd, places[own], lengths[own]))
+                    found = list(
+                        read_payloads_from_file(self._files, fd, places[own], lengths[own])
+                    )
                 else:
                     found = None
             if found is None:
@@ -295,9 +297,9 @@ class StoredEntries:
 
     def _read_packed_tails(
         self, segment: Segment, fd: int, indexes: Int64Array, lengths: Int64Array
-    ) -> list[Bytes] | None:
+    ) -> list[BytesLike] | None:
         header, blocks = segment.header, self._index_of(segment)
-        parts: list[Bytes] = []
+        parts: list[BytesLike] = []
         first, ends = 0, lengths.cumsum()
         while first < len(indexes):
             index = indexes.item(first)
@@ -310,10 +312,14 @@ class StoredEntries:
                 # neither compressed nor encrypted. So read them straight from the file, without
                 # decoding the block.
                 size = ends.item(stop - 1) - ends.item(first) + lengths.item(first)
-                parts.append(read_plain_tails(self._files, fd, run, size, last=is_last))
+                parts.append(
+                    read_unverified_block_payloads(self._files, fd, run, size, last=is_last)
+                )
             else:
                 block = self._blocks.read(fd, segment.path, header, run, self.keys)
-                if (tails := block.tails(indexes[first:stop], lengths[first:stop])) is None:
+                if (
+                    tails := block.join_entry_payloads(indexes[first:stop], lengths[first:stop])
+                ) is None:
                     return None
                 # Copy small results, because a view would keep its whole block in memory.
                 parts.append(tails if 4 * len(tails) > block.data_bytes else bytes(tails))
@@ -344,7 +350,7 @@ class StoredEntries:
 
     def _locate_entry_run(
         self, segment: Segment, at: int
-    ) -> tuple[SegmentHeader, ReplacedFile, EntryRunLocation]:
+    ) -> tuple[SegmentHeader, ReplacedSegmentHandle, EntryRunLocation]:
         """Return the segment header, the file handle and the file offset for reading Raft log entry
         `at`. All three belong to the same version of the file, even if the segment is being
         rewritten concurrently.
@@ -359,9 +365,9 @@ class StoredEntries:
                 if segment.header is header:
                     if at > index.last_index:
                         raise UnavailableError
-                    return header, segment.former, index.locate(at)
+                    return header, segment.replaced_file_handle, index.locate(at)
 
-    def stored(self, index: int) -> StoredEntry | None:
+    def stored(self, index: int) -> EntryFileLocation | None:
         """Return the location of Raft log entry `index` on disk, so that its data can be sent to a
         replica with `sendfile`.
 
@@ -377,7 +383,7 @@ class StoredEntries:
         except (CompactedError, UnavailableError):
             return None
         with self._lock:
-            places, former = segment.index, segment.former
+            places, former = segment.index, segment.replaced_file_handle
             if places is None or segment.header.transforms:
                 return None
             if segment.header.packed or segment in self.damages:
@@ -387,11 +393,11 @@ class StoredEntries:
             if not places.first_index <= index <= places.last_index:
                 return None
             place = places.locate(index)
-        return StoredEntry(
+        return EntryFileLocation(
             files=self._files,
             descriptors=self._pool,
             path=segment.path,
-            former=former,
+            replaced_file_handle=former,
             first=place.first,
             offset=place.offset,
             index=index,
@@ -413,22 +419,22 @@ class StoredEntries:
             # Keep the old segment file open for readers that still have offsets into that file. The
             # file is closed when its last reader finishes or, without readers, when this method
             # returns and holds no lock.
-            former = segment.former
-            former.keep(self._files, segment.path)
+            former = segment.replaced_file_handle
+            former.keep_file_open(self._files, segment.path)
             try:
                 self._files.rename(new, segment.path)
             except OSError:
-                segment.former = ReplacedFile()
+                segment.replaced_file_handle = ReplacedSegmentHandle()
                 raise
-            self._pool.drop(segment.path)
+            self._pool.close_descriptors_of_file(segment.path)
             with self._lock:
                 # Always install a new header object, even if a repair left its values unchanged.
                 # Readers notice that the segment file was replaced by comparing the header objects
                 # with `is`.
-                segment.header, segment.index, segment.former = (
+                segment.header, segment.index, segment.replaced_file_handle = (
                     replace(header),
                     index,
-                    ReplacedFile(),
+                    ReplacedSegmentHandle(),
                 )
                 segment.file_bytes, segment.rebuilt = size, False
                 self._set_segments(self._segments)
@@ -469,7 +475,7 @@ class StoredEntries:
             raise UnavailableError
 
     @contextmanager
-    def _borrow_descriptor(self, segment: Segment, former: ReplacedFile) -> Iterator[int]:
+    def _borrow_descriptor(self, segment: Segment, former: ReplacedSegmentHandle) -> Iterator[int]:
         """Yield a descriptor for reading a Raft log segment file. If the file was rewritten
         meanwhile, yield the descriptor of the old file, which `former` keeps open.
 
@@ -477,10 +483,10 @@ class StoredEntries:
         the segment was purged.
         """
         try:
-            with self._pool.use(segment.path) as fd:
+            with self._pool.borrow_descriptor(segment.path) as fd:
                 yield former.choose_descriptor(fd)
         except CorruptRecordError as error:
-            self.damages.note(segment, error)
+            self.damages.record_damage(segment, error)
             raise
         except OSError as error:
             is_gone = isinstance(error, FileNotFoundError)
@@ -490,7 +496,7 @@ class StoredEntries:
                 raise StorageError(f"cannot read {segment.path}: {error}") from error
             what = "the file is gone" if is_gone else f"cannot read it: {error}"
             damage = CorruptRecordError(segment.path, 0, what)
-            self.damages.note(segment, damage)
+            self.damages.record_damage(segment, damage)
             raise damage from None
 
     def _index_of(self, segment: Segment) -> SegmentIndex:
@@ -508,21 +514,21 @@ class StoredEntries:
                 raise CompactedError
             # The next segment's header records where this closed segment ends.
             after = self._segments[self._segments.index(segment) + 1].header
-            header, former = segment.header, segment.former
+            header, former = segment.header, segment.replaced_file_handle
         with (
             self._borrow_descriptor(segment, former) as fd,
             self.damages.fail_fast_if_damaged(segment),
         ):
             found = read_footer(self._files, fd)
-            rebuilt = found is None or not is_complete(header, *found, after)
+            rebuilt = found is None or not is_segment_complete(header, *found, after)
             if found is None or rebuilt:
                 replay = SegmentScanner(self._files, fd, segment.path, header).run()
-                if not is_complete(header, replay.index, replay.end, after):
+                if not is_segment_complete(header, replay.index, replay.end, after):
                     raise CorruptRecordError(
                         segment.path, replay.end, replay.fault or "zeros where a record should be"
                     )
                 found = replay.index, replay.end
-                self.damages.note(segment)
+                self.damages.record_damage(segment)
         with self._lock:
             # Cache the index only if the header is unchanged, because otherwise the segment file
             # has been rewritten meanwhile.

@@ -15,7 +15,7 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedFile
+from kingbus.storage.files import DescriptorPool, FileSystem, ReplacedSegmentHandle
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
     CRC_BYTES,
@@ -24,7 +24,7 @@ from kingbus.storage.record import (
     RecordKind,
 )
 
-__all__ = ["StoredEntry"]
+__all__ = ["EntryFileLocation"]
 
 SEARCHED_RECORDS_MAX: Final = 1024
 """The maximum number of record headers that are read to find one Raft log entry, starting from the
@@ -34,7 +34,7 @@ two other records.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredEntry:
+class EntryFileLocation:
     """Where to find Raft log entry `index` in the segment file `path`. The search starts at the
     file offset `offset`, which holds the earlier or same entry `first`.
     """
@@ -42,7 +42,7 @@ class StoredEntry:
     files: FileSystem
     descriptors: DescriptorPool
     path: Path
-    former: ReplacedFile
+    replaced_file_handle: ReplacedSegmentHandle
     first: int
     offset: int
     index: int
@@ -57,8 +57,8 @@ class StoredEntry:
         `may_block` is false, other OSErrors, and CorruptRecordError if the entry is not at its
         expected location.
         """
-        with self.descriptors.use(self.path, may_open=may_block) as named:
-            fd = self.former.choose_descriptor(named)
+        with self.descriptors.borrow_descriptor(self.path, may_open=may_block) as named:
+            fd = self.replaced_file_handle.choose_descriptor(named)
             yield fd, *self._find_entry_data(fd, may_block=may_block)
 
     def _find_entry_data(self, fd: int, *, may_block: bool) -> tuple[int, int]:

@@ -48,7 +48,7 @@ class AtomicFileChanges:
     def _name(self, path: Path) -> str:
         return str(path.relative_to(self._root))
 
-    def perform(self, files: FileSystem) -> None:
+    def apply_changes(self, files: FileSystem) -> None:
         """Make all changes durably. Raises OSError. Blocks."""
         root = self._root
         _sync_parents(files, [root / source for source, _ in self._moves])

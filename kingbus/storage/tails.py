@@ -26,7 +26,7 @@ this small stays in the CPU cache while the payloads are copied out of it.
 """
 
 
-def read_entry_tails(
+def read_payloads_from_file(
     files: FileSystem, fd: int, ends: Int64Array, lengths: Int64Array
 ) -> Iterator[bytes]:
     """Read the `lengths` bytes before each offset in `ends`, and yield them concatenated per read.
@@ -43,10 +43,10 @@ def read_entry_tails(
     for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):
         base = int(starts[first])
         block = files.pread(fd, int(ends[stop - 1]) - base, base)
-        yield joined(block, starts[first:stop] - base, ends[first:stop] - base)
+        yield join_slices(block, starts[first:stop] - base, ends[first:stop] - base)
 
 
-def joined(data: bytes | memoryview, starts: Int64Array, ends: Int64Array) -> bytes:
+def join_slices(data: bytes | memoryview, starts: Int64Array, ends: Int64Array) -> bytes:
     """Concatenate the slices of `data` from each offset in `starts` to the matching offset in
     `ends`.
     """

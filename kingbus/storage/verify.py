@@ -10,12 +10,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.crash_scan import check_tail, find_log
+from kingbus.storage.crash_scan import check_for_torn_write, find_log
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.replay import SegmentScanner
-from kingbus.storage.segment import Segment, is_complete, parse_segment_sequence, read_footer
+from kingbus.storage.segment import (
+    Segment,
+    is_segment_complete,
+    parse_segment_sequence,
+    read_footer,
+)
 
 __all__ = ["VerifyProgress", "verify_log"]
 
@@ -123,10 +128,10 @@ def _check_segment_end(
     0 for any other segment.
     """
     if after is None:
-        tail = check_tail(files, fd, segment, replay)
+        tail = check_for_torn_write(files, fd, segment, replay)
         return tail.cut_bytes if tail is not None else 0
     path = segment.path
-    if not is_complete(segment.header, replay.index, replay.end, after.header):
+    if not is_segment_complete(segment.header, replay.index, replay.end, after.header):
         raise CorruptRecordError(path, replay.end, replay.fault or "zeros where a record should be")
     if read_footer(files, fd) != (replay.index, replay.end):
         raise CorruptRecordError(

@@ -20,13 +20,13 @@ ZERO_FILL_BYTES_MAX: Final = 512 << 10
 multiple of this size. A larger step would save few more commits of the file system's journal, and
 would further slow the one sync that writes the zeros.
 """
-ZERO_FILLS_PER_SEGMENT_MIN: Final = 4
-SMALL_WRITE_BYTES_MAX: Final = 64 << 10
+ZERO_FILL_STEPS_PER_SEGMENT_MIN: Final = 4
+ZERO_FILL_WRITE_BYTES_MAX: Final = 64 << 10
 """The Raft log's file is pre-filled with zeros, which speeds up later syncs, only after writes of
 at most this size. For larger writes, writing every byte twice costs more than the faster sync
 saves.
 """
-SMALL_WRITES_AFTER_LARGE: Final = 8
+ZERO_FILL_PAUSE_WRITES: Final = 8
 """After a large write to the Raft log, pre-filling the file with zeros pauses for this many small
 writes. A node that is catching up makes a few small writes, such as a new commit index, between its
 large writes, and would gain nothing from the zeros.
@@ -46,7 +46,9 @@ class SegmentZeroFiller:
     def __init__(self, files: FileSystem, *, segment_bytes: int, is_enabled: bool) -> None:
         self._files = files
         self._is_enabled = is_enabled
-        self._stretch_bytes = min(ZERO_FILL_BYTES_MAX, segment_bytes // ZERO_FILLS_PER_SEGMENT_MIN)
+        self._stretch_bytes = min(
+            ZERO_FILL_BYTES_MAX, segment_bytes // ZERO_FILL_STEPS_PER_SEGMENT_MIN
+        )
         self._small_writes_to_skip = 0
         self.due_after = 0
         """The file offset up to which the Raft log's current segment is filled with zeros. After a
@@ -68,8 +70,8 @@ class SegmentZeroFiller:
         about to be synced. The file never grows, so the zeros take no new disk space. If the disk
         is full nevertheless, the zeros are skipped. Any other OSError is raised.
         """
-        if end - synced > SMALL_WRITE_BYTES_MAX:
-            self._small_writes_to_skip = SMALL_WRITES_AFTER_LARGE
+        if end - synced > ZERO_FILL_WRITE_BYTES_MAX:
+            self._small_writes_to_skip = ZERO_FILL_PAUSE_WRITES
             return
         if self._small_writes_to_skip:
             self._small_writes_to_skip -= 1

@@ -87,7 +87,7 @@ _FRAME_TYPES_BY_NUMBER = {kind.value: kind for kind in FrameType}
 _MESSAGE_TYPES = {kind.value: kind for kind in MessageType}
 _MESSAGE_FRAME_NUMBER = FrameType.MESSAGE.value
 _MESSAGE_HEAD_BYTES, _CHECKED_BYTES = _MESSAGE_PREFIX_STRUCT.size, _LENGTH_AND_TYPE_STRUCT.size
-_STEADY_MESSAGE_TYPES = {
+_FAST_PATH_MESSAGE_TYPES = {
     kind.value: kind
     for kind in (
         MessageType.APP,
@@ -166,11 +166,11 @@ class FrameBuffer:
         assert 0 < count <= len(self._data) - self._end, (count, self._end, len(self._data))
         self._end += count
         frames: list[Frame] = []
-        while self._start < self._end and (frame := self._next()) is not None:
+        while self._start < self._end and (frame := self._parse_next_frame()) is not None:
             frames += (frame,)
         return frames
 
-    def _next(self) -> Frame | None:
+    def _parse_next_frame(self) -> Frame | None:
         pending = self._end - self._start
         if pending < FRAME_HEADER_BYTES:
             self._needed = FRAME_HEADER_BYTES
@@ -354,9 +354,9 @@ def decode_steady(frame: bytes) -> Message | None:
         header = raft_pb2.Message.FromString(frame[_MESSAGE_HEAD_BYTES:head_end])
     except ProtobufDecodeError:
         return None
-    if header.type not in _STEADY_MESSAGE_TYPES or header.reject or header.HasField("snapshot"):
+    if header.type not in _FAST_PATH_MESSAGE_TYPES or header.reject or header.HasField("snapshot"):
         return None
-    kind, index, data = _STEADY_MESSAGE_TYPES[header.type], header.index, frame[head_end:]
+    kind, index, data = _FAST_PATH_MESSAGE_TYPES[header.type], header.index, frame[head_end:]
     entries: list[Entry] = []
     # Iterate over a slice, which is faster because it avoids the exception that ends protobuf's
     # iteration.

@@ -58,9 +58,9 @@ class KeptConnections:
 
         That function returns False if the connection is not kept, and the caller then closes it.
         """
-        return partial(self._keep, member_id, self._renewals)
+        return partial(self._add_to_pool, member_id, self._renewals)
 
-    def _keep(self, member_id: int, renewals: int, connection: Connection) -> bool:
+    def _add_to_pool(self, member_id: int, renewals: int, connection: Connection) -> bool:
         if self.nursery is None or renewals != self._renewals:
             return False
         if len(self._kept.get(member_id, ())) >= CONNECTIONS_MAX:

@@ -251,7 +251,7 @@ class LaneSender:
             try:
                 connection = await self._connect(url)
             except LINK_ERRORS as error:
-                delay = backoff.next()
+                delay = backoff.next_delay()
                 self._peer.not_reached(url, is_refused=getattr(error, "is_down", False))
                 self._report_lost_connection(error)
             else:
@@ -262,7 +262,7 @@ class LaneSender:
                     await connection.aclose()
                     continue
                 lasts_at = trio.current_time() + timings.back_off_max
-                await self._use(connection)
+                await self._run_until_disconnected(connection)
                 if trio.current_time() >= lasts_at:
                     longest = REDIAL_SECONDS
             await self._pause_before_redial(min(longest, delay))
@@ -280,7 +280,7 @@ class LaneSender:
             raise
         return connection
 
-    async def _use(self, connection: Connection) -> None:
+    async def _run_until_disconnected(self, connection: Connection) -> None:
         """Send queued Raft messages and liveness probes over a connection to the peer until the
         connection ends. Then record and log why the connection ended.
         """
@@ -300,14 +300,16 @@ class LaneSender:
                         nursery.cancel_scope.cancel()
 
                 nursery.start_soon(guarded, self._read_probe_replies)
-                nursery.start_soon(guarded, self._write)
+                nursery.start_soon(guarded, self._send_messages_and_probes)
         finally:
             self._unproven, self._idle, self._unsent = None, None, b""
             self._set_connected(connected=False)
             await connection.aclose()
         self._report_lost_connection(reasons[0] if reasons else None)
 
-    async def _write(self, connection: Connection, probes: _PendingProbes) -> None:
+    async def _send_messages_and_probes(
+        self, connection: Connection, probes: _PendingProbes
+    ) -> None:
         timings = self._link.timings
         probe_at = trio.current_time()
         while True:

@@ -13,7 +13,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER_ROLE, Identity
+from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
 from kingbus.transport.connection import Connection, Dial, accept_tls, dial
 from kingbus.transport.hello import Lane, Refusal, Verdict
 
@@ -86,7 +86,10 @@ NO_CERTIFICATE: Final = "shows no certificate of this cluster"
 
 
 def judge_identity(
-    hello: peer_pb2.Hello, verdict: Verdict, identity: Identity | None, cluster: Cluster
+    hello: peer_pb2.Hello,
+    verdict: Verdict,
+    identity: MemberCertificateIdentity | None,
+    cluster: Cluster,
 ) -> Verdict:
     """Check that a connecting node's verified certificate names a current member of this cluster,
     and the same member that the handshake `hello` claims.
@@ -142,7 +145,7 @@ def judge_unproven(
     return _refusal_verdict(f"member {hello.sender:x} {NO_CERTIFICATE}")
 
 
-def doubt_receiver(hello: peer_pb2.Hello, identity: Identity | None) -> str:
+def doubt_receiver(hello: peer_pb2.Hello, identity: MemberCertificateIdentity | None) -> str:
     """Return why the certificate of a dialled server is not that of the intended member, or "" if
     it is.
 

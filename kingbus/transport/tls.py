@@ -170,7 +170,7 @@ class TlsStream(trio.abc.Stream):
                 await self._send_tls_messages()
                 await trio.lowlevel.wait_readable(self.socket)
                 with suppress(BlockingIOError):
-                    if not self._take():
+                    if not self._feed_socket_data_to_openssl():
                         self._came.write_eof()
             else:
                 await self._send_tls_messages()
@@ -208,7 +208,7 @@ class TlsStream(trio.abc.Stream):
             if self.is_empty:
                 await trio.lowlevel.wait_readable(self.socket.fileno())
                 self._is_drained, has_waited = False, True
-            count = self._receive(space[:TURN_BYTES])
+            count = self._decrypt_available_bytes(space[:TURN_BYTES])
             if count or self._has_ended:
                 if not has_waited:
                     await trio.lowlevel.cancel_shielded_checkpoint()
@@ -223,7 +223,11 @@ class TlsStream(trio.abc.Stream):
         """
         self._is_drained = self.is_empty = False
         try:
-            record = self._tls.read(_TLS_RECORD_BYTES_MAX) if self._take() else b""
+            record = (
+                self._tls.read(_TLS_RECORD_BYTES_MAX)
+                if self._feed_socket_data_to_openssl()
+                else b""
+            )
         except (BlockingIOError, ssl.SSLWantReadError):
             return b""
         except ssl.SSLError as error:
@@ -233,7 +237,7 @@ class TlsStream(trio.abc.Stream):
         self.is_empty = self._is_drained and not (self._has_ended or self._came.pending)
         return record
 
-    def _receive(self, space: memoryview) -> int:
+    def _decrypt_available_bytes(self, space: memoryview) -> int:
         """Decrypt the bytes that have arrived into `space`, without waiting, and return their
         number.
 
@@ -262,7 +266,7 @@ class TlsStream(trio.abc.Stream):
                 elif self._is_drained:
                     self.is_empty = True
                     break
-                elif not self._take():
+                elif not self._feed_socket_data_to_openssl():
                     self._has_ended = True
                     break
         except BlockingIOError:
@@ -272,7 +276,7 @@ class TlsStream(trio.abc.Stream):
             raise TlsError(explained(error)) from None
         return count
 
-    def _take(self) -> int:
+    def _feed_socket_data_to_openssl(self) -> int:
         """Read the available encrypted bytes from the socket into OpenSSL's input buffer, and
         return their number, which is 0 at the end of the stream. Raises BlockingIOError if no data
         is available.

@@ -12,7 +12,7 @@ from pathlib import Path
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.directory import Identity
+from kingbus.storage.directory import NodeIdentity
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
 from scripts.benchmark.committed_logs import SETTLE_SECONDS_MAX, wait_settled
@@ -131,7 +131,7 @@ def _pull(cluster: KingbusCluster, source: MySQLServer) -> None:
 
 def _pack(data_dir: Path, *, is_sealed: bool) -> None:
     """Pack as a node does, which seals too, but without its rests."""
-    identity = Identity.decode((data_dir / "identity.json").read_bytes())
+    identity = NodeIdentity.decode((data_dir / "identity.json").read_bytes())
     log = LogStore.open(
         data_dir / "log",
         segment_bytes=_SEGMENT_BYTES,
@@ -139,7 +139,7 @@ def _pack(data_dir: Path, *, is_sealed: bool) -> None:
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
         at_rest=LogEncodingSettings(
-            key=LogEncryptionKey.of(ClusterSecret.of(_KEY)) if is_sealed else None
+            key=LogEncryptionKey.of(ClusterSecret.from_key_bytes(_KEY)) if is_sealed else None
         ),
     )
     with closing(log):

@@ -47,11 +47,11 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--of", type=Path, default=default, help="directory (%(default)s)")
     parser.add_argument("--differences", action="store_true", help="print the intended differences")
     given = parser.parse_args(words)
-    if given.differences:
+    if given.removed_channel_warnings:
         for each in DIFFERENCES:
             print(f"{each.name} ({', '.join(each.dialogs)}): {each.reason}")
         return 0
-    log.configure(level="error")
+    log.configure_logging(level="error")
     captures = Captures.read(given.of)
     if not captures.dialogs:
         print(f"no dialogs in {given.of}", file=sys.stderr)

@@ -68,7 +68,7 @@ def scenes() -> dict[str, tuple[Facts, Facts]]:
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--all", type=Path, metavar="DIRECTORY")
     directory = parser.parse_args(words).all
-    log.configure(level="error")
+    log.configure_logging(level="error")
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary,
         opened_page(Path(temporary) / "profile") as page,

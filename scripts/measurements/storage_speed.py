@@ -17,7 +17,7 @@ from random import Random
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 
 SMALL = 400
 BATCH = 1000
@@ -85,7 +85,7 @@ def measure_state(directory: Path) -> None:
     times = []
     for index in range(1, 20_001):
         began = time.perf_counter()
-        store.write(StateWrite(applied=index, term=1, batches=[(index, row)], files=[file]))
+        store.write(StateDatabaseWrite(applied=index, term=1, batches=[(index, row)], files=[file]))
         times.append(time.perf_counter() - began)
     times.sort()
     store.close()

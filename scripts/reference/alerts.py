@@ -52,7 +52,8 @@ def _of_problems(alert: Alert, codes: list[str]) -> dict[str, Any]:
     if alert != NODE_NOT_READY_ALERT:
         series += f"\n  unless on (job, instance) ({_CUT_OFF})"
     summary = "{{ $labels.job }}: " + "".join(
-        f'{{{{ if eq $labels.code "{code}" }}}}{PROBLEM_KINDS_BY_CODE[code].meaning}{{{{ end }}}}'
+        f'{{{{ if eq $labels.code "{code}" }}}}'
+        f"{PROBLEM_KINDS_BY_CODE[code].description}{{{{ end }}}}"
         for code in codes
     )
     written = WRITTEN.get(alert.name)

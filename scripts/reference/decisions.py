@@ -1,14 +1,14 @@
 """The table of decisions in source-decision.md; the rest of that page is written by hand."""
 
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import DECISION_TABLE_ROWS
 from scripts.reference.markdown import line, table, with_generated
 
 _CHAPTERS = {
-    Code.ON_RECORD: "../operating/repairing-history.md#a-source-that-was-put-back",
-    Code.GAP: "../operating/repairing-history.md#gaps-and-stray-transactions",
-    Code.ERRANT: "../operating/promotion.md#errant-transactions",
-    Code.STRAY: "../operating/repairing-history.md#gaps-and-stray-transactions",
+    SourceDecisionCode.ON_RECORD: "../operating/repairing-history.md#a-source-that-was-put-back",
+    SourceDecisionCode.GAP: "../operating/repairing-history.md#gaps-and-stray-transactions",
+    SourceDecisionCode.ERRANT: "../operating/promotion.md#errant-transactions",
+    SourceDecisionCode.STRAY: "../operating/repairing-history.md#gaps-and-stray-transactions",
 }
 
 
@@ -18,5 +18,5 @@ def with_table(page: str) -> str:
     return with_generated(page, {"Decisions": table(("code", "action", "the server"), rows)})
 
 
-def _linked(code: Code) -> str:
+def _linked(code: SourceDecisionCode) -> str:
     return f"[`{code}`]({_CHAPTERS[code]})" if code in _CHAPTERS else f"`{code}`"

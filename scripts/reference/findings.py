@@ -15,7 +15,7 @@ def _problems() -> str:
         (
             f"`{name}`",
             kind.severity,
-            "2" if kind.is_broken else "1",
+            "2" if kind.breaks_functionality else "1",
             _meaning(kind),
             f"`{kind.action}`" if kind.action.startswith("kingbus ") else line(kind.action),
         )
@@ -25,7 +25,10 @@ def _problems() -> str:
 
 
 def _meaning(kind: ProblemKind) -> str:
-    return line(kind.meaning + (f". Only a warning if {kind.mild_if}" if kind.mild_if else ""))
+    return line(
+        kind.description
+        + (f". Only a warning if {kind.only_warning_if}" if kind.only_warning_if else "")
+    )
 
 
 def _alerts() -> str:

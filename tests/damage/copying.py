@@ -17,7 +17,7 @@ from typing import Any
 import trio
 
 from kingbus.raft.types import Entry, HardState
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import (
@@ -26,9 +26,9 @@ from kingbus.storage.at_rest import (
     LogEncodingSettings,
     LogEncryptionKey,
 )
-from kingbus.storage.copy.donor import Donor
-from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError
-from kingbus.storage.copy.install import install, trim
+from kingbus.storage.copy.donor import FileCopyDonor
+from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError
+from kingbus.storage.copy.install import free_space_for_copy, install_copied_files
 from kingbus.storage.copy.staging import Staging
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
@@ -69,8 +69,8 @@ class Running:
     log: LogStore
     database: StateStore
 
-    def offer(self) -> closing[Donor]:
-        return closing(Donor(self.path, self.log, self.database))
+    def offer(self) -> closing[FileCopyDonor]:
+        return closing(FileCopyDonor(self.path, self.log, self.database))
 
     def pack(self) -> None:
         packing = Packing(self.log, head_bytes, block_bytes=BLOCK_BYTES)
@@ -89,7 +89,9 @@ def running(machine: Machine) -> Iterator[Running]:
         yield Running(path=machine.path, log=log, database=database)
 
 
-def fetch(machine: Machine, donor: Donor, *, before_read: Callable[[], None] = lambda: None) -> int:
+def fetch(
+    machine: Machine, donor: FileCopyDonor, *, before_read: Callable[[], None] = lambda: None
+) -> int:
     """Copy and install; returns the bytes of segments that were fetched."""
     fetched = 0
     with DataDirectory.open_existing(machine.path) as directory:
@@ -97,13 +99,13 @@ def fetch(machine: Machine, donor: Donor, *, before_read: Callable[[], None] = l
             log = open_log(machine, directory)
             stack.callback(log.abandon)
             staging = stack.enter_context(closing(Staging(machine.path, donor.offer, log)))
-            while (wanted := staging.wanted()) is not None:
+            while (wanted := staging.next_range_to_fetch()) is not None:
                 before_read()
                 data = donor.read(wanted.name, wanted.offset, min(wanted.length, CHUNK_BYTES))
                 staging.write(wanted.name, wanted.offset, data)
                 fetched += len(data) if wanted.name.endswith(".segment") else 0
             assert staging.done_bytes == staging.total_bytes
-        install(directory, donor.offer, files=machine.files)
+        install_copied_files(directory, donor.offer, files=machine.files)
     return fetched
 
 
@@ -168,7 +170,7 @@ class Members:
             return Verdict(outcome="wrong", reason=f"it needs a repair: {report.problem}")
         return look(machine, self.history, promised)
 
-    def finish(self, name: str, machine: Machine, donor: Donor) -> Verdict:
+    def finish(self, name: str, machine: Machine, donor: FileCopyDonor) -> Verdict:
         """The verdict once the copy has been resumed."""
         try:
             fetch(machine, donor)
@@ -197,7 +199,7 @@ def _keep_start(machine: Machine) -> None:
         closing(StateStore.open(directory.state_path)) as database,
         closing(open_log(machine, directory)) as log,
     ):
-        relays = Relays.load(database=database, log=log, runner=run_inline)
+        relays = RelayStateMachine.load(database=database, log=log, runner=run_inline)
         keep = partial(write_start_file, directory)
         trio.run(
             RelaySnapshots(relays=relays, database=database, runner=run_inline, keep=keep).sync
@@ -219,7 +221,7 @@ def recipient_crashes(matrix: Matrix, members: Members, *, seed: int, every: int
                 with suppress(PowerLostError):
                     if name == "away":
                         with DataDirectory.open_existing(machine.path) as directory:
-                            trim(directory, donors[0].offer, files=files)
+                            free_space_for_copy(directory, donors[0].offer, files=files)
                     fetch(machine, donors[0])
                     ended = True
                 keep = 0.0 if ended else rng.choice((0.0, 0.0, 0.5, 0.9, 1.0))
@@ -245,7 +247,7 @@ def donor_faults(matrix: Matrix, members: Members, *, seed: int, every: int = 1)
             name = rng.choice(("new", "away"))
             machine, giver = members.clone(name), members.clone("donor")
             files = giver.files = CrashingFiles(giver.path / "trash")
-            with running(giver) as node, node.offer() as donor, suppress(StaleOfferError):
+            with running(giver) as node, node.offer() as donor, suppress(StaleCopyManifestError):
                 sizes = [each.size for each in donor.offer.segments]
                 sizes += [each.size for each in donor.offer.index_files]
                 act = node.pack if fault == "packed" else donor.close

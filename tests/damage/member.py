@@ -17,13 +17,13 @@ import trio
 
 from kingbus.errors import KingbusError
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapConfig, Restart, decide
+from kingbus.node.bootstrap import BootstrapConfig, RestartDecision, decide_start_mode
 from kingbus.node.core import initial_hard_state
 from kingbus.raft.types import HardState
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.packing import Packing
@@ -41,7 +41,7 @@ RESERVE_BYTES = 1 << 30
 READ_BYTES = 1 << 20
 LISTED = (("n1", ("http://h:1",)),)
 CLUSTER = replace(Cluster.initial(LISTED), index=1)
-IDENTITY = Identity(
+IDENTITY = NodeIdentity(
     name="n1",
     member_id=CLUSTER.members[0].id,
     cluster_id=CLUSTER.cluster_id,
@@ -114,7 +114,7 @@ def live(
         database = machine.database(directory.state_path)
         log = open_log(machine, directory)
         try:
-            relay = Relays.load(database=database, log=log, runner=run_inline)
+            relay = RelayStateMachine.load(database=database, log=log, runner=run_inline)
             for step in history.steps:
                 promised.under_way = step
                 _perform(step, log, relay, database, promised)
@@ -139,7 +139,7 @@ def open_log(machine: Machine, directory: DataDirectory) -> LogStore:
 
 
 def _perform(
-    step: Any, log: LogStore, relay: Relays, database: StateStore, promised: Promised
+    step: Any, log: LogStore, relay: RelayStateMachine, database: StateStore, promised: Promised
 ) -> None:
     match step:
         case Write():
@@ -164,7 +164,7 @@ def _perform(
                 pass
 
 
-def _apply(log: LogStore, relay: Relays, index: int) -> None:
+def _apply(log: LogStore, relay: RelayStateMachine, index: int) -> None:
     while relay.applied_index < index:
         entries = log.read(relay.applied_index + 1, index + 1, READ_BYTES)
         members = {1: CLUSTER.to_record()} if entries[0].index == 1 else {}
@@ -201,8 +201,10 @@ def look(machine: Machine, history: History, promised: Promised) -> Verdict:
 
 def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
     with DataDirectory.open_existing(machine.path) as directory:
-        path = decide(CONFIG, identity=directory.identity, has_log=machine.has_log(directory))
-        if not isinstance(path, Restart):
+        path = decide_start_mode(
+            CONFIG, identity=directory.identity, has_log=machine.has_log(directory)
+        )
+        if not isinstance(path, RestartDecision):
             return Verdict(outcome="lost", reason="it would begin anew")
         if directory.identity != IDENTITY:
             return Verdict(outcome="lost", reason=f"another identity, {directory.identity}")
@@ -226,7 +228,7 @@ def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
 
 
 def _serve(log: LogStore, database: StateStore, history: History, promised: Promised) -> Verdict:
-    relay = Relays.load(database=database, log=log, runner=run_inline)
+    relay = RelayStateMachine.load(database=database, log=log, runner=run_inline)
     recorded, _ = log.initial_state()
     state = initial_hard_state(recorded, applied=relay.applied_index, log=log)
     lost = _lost(log, state, promised)
@@ -257,7 +259,7 @@ def _lost(log: LogStore, state: HardState, promised: Promised) -> str:
     return ""
 
 
-def _dump(relay: Relays) -> list[bytes]:
+def _dump(relay: RelayStateMachine) -> list[bytes]:
     if not relay.state.files:
         return []
     replica = Replica(by_position(relay.state.files[0].served_name))
@@ -276,7 +278,7 @@ def _dump(relay: Relays) -> list[bytes]:
     return replica.stored
 
 
-def _expected(history: History, relay: Relays, commit: int) -> list[bytes]:
+def _expected(history: History, relay: RelayStateMachine, commit: int) -> list[bytes]:
     events = history.events()[: history.visible[commit]]
     if not relay.state.files:
         return [data for _, data in events]

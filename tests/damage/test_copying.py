@@ -10,16 +10,16 @@ import pytest
 
 from kingbus.raft.types import Entry, HardState
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
-from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.install import install
-from kingbus.storage.copy.offer import IndexFile, Offer
+from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
+from kingbus.storage.copy.install import install_copied_files
+from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile
 from kingbus.storage.copy.staging import Staging
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError
 from kingbus.storage.live_repair import repair_segment
 from kingbus.storage.log import LogWrite
 from kingbus.storage.repair import repair_log
-from kingbus.storage.state_store import StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite
 from kingbus.storage.verify import verify_log
 from tests.damage.copying import (
     CHUNK_BYTES,
@@ -67,10 +67,10 @@ def test_log_copy_prefetch_list_matches_the_actual_fetch_order(members: Members)
         running(machine) as new,
         closing(Staging(machine.path, donor.offer, new.log)) as staging,
     ):
-        announced = [staging.wanted(), *staging.list_files_to_prefetch(1000)]
+        announced = [staging.next_range_to_fetch(), *staging.list_files_to_prefetch(1000)]
         assert staging.list_files_to_prefetch(2) == announced[1:3]
         fetched = []
-        while (wanted := staging.wanted()) is not None:
+        while (wanted := staging.next_range_to_fetch()) is not None:
             fetched.append(wanted)
             staging.write(wanted.name, 0, donor.read(wanted.name, 0, wanted.length))
 
@@ -84,10 +84,13 @@ def test_an_interrupted_log_copy_resumes(members: Members, second: str) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         whole = [each.size for each in donor.offer.segments[:2]]
         reads = sum(-(-size // CHUNK_BYTES) for size in whole) + 1
-        with pytest.raises(StaleOfferError):
+        with pytest.raises(StaleCopyManifestError):
             fetch(machine, donor, before_read=after_reads(reads, donor.close))
-    with DataDirectory.open_existing(machine.path) as directory, pytest.raises(StaleOfferError):
-        install(directory, donor.offer)
+    with (
+        DataDirectory.open_existing(machine.path) as directory,
+        pytest.raises(StaleCopyManifestError),
+    ):
+        install_copied_files(directory, donor.offer)
 
     with running(members.clone(second)) as node, node.offer() as donor:
         saved = sum(each.size for each in donor.offer.segments) - fetch(machine, donor)
@@ -99,10 +102,10 @@ def test_an_interrupted_log_copy_resumes(members: Members, second: str) -> None:
 def test_a_purge_at_the_donor_during_a_copy_does_not_damage_the_copy(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
-        held, second = donor.held_bytes(), donor.offer.segments[1].first
+        held, second = donor.deleted_open_file_bytes(), donor.offer.segments[1].first_index
         fetch(machine, donor, before_read=after_reads(1, lambda: node.log.truncate_before(second)))
 
-        assert donor.held_bytes() == held
+        assert donor.deleted_open_file_bytes() == held
     assert members.judge("new", machine).outcome == "up"
 
 
@@ -126,21 +129,21 @@ def test_log_copy_refuses_malformed_oversized_or_wrong_cluster_file_lists_from_a
         offer = donor.offer
     key_id = "11" * 8 if FORMS[members.form] is PLAIN_LOG_ENCODING else ""
     pieces = tuple(replace(p, header=replace(p.header, key_id=key_id)) for p in offer.segments)
-    stray = replace(offer, index_files=(IndexFile(name="../FORMAT", size=1, digest=""),))
+    stray = replace(offer, index_files=(OfferedDatabaseFile(name="../FORMAT", size=1, digest=""),))
     for data in (stray.encode(), offer.encode()[:50]):
-        with pytest.raises(UnfitOfferError, match="cannot be read"):
-            Offer.decode(data)
+        with pytest.raises(UnusableDonorError, match="cannot be read"):
+            CopyManifest.decode(data)
 
     with running(members.clone("away")) as own:
-        with pytest.raises(UnfitOfferError, match="another cluster"):
+        with pytest.raises(UnusableDonorError, match="another cluster"):
             Staging(own.path, replace(offer, cluster_id=7), own.log)
-        with pytest.raises(UnfitOfferError, match=r"unknown cluster key|plain segments"):
+        with pytest.raises(UnusableDonorError, match=r"unknown cluster key|plain segments"):
             Staging(own.path, replace(offer, segments=pieces), own.log)
         own.log.reserve_bytes = offer.total_bytes + 3 * own.log.segment_bytes
         with closing(Staging(own.path, offer, own.log)) as staging:
             assert staging.needs_trim
         own.log.reserve_bytes = offer.total_bytes // 2
-        with pytest.raises(UnfitOfferError, match="the reserve is"):
+        with pytest.raises(UnusableDonorError, match="the reserve is"):
             Staging(own.path, offer, own.log)
 
 
@@ -163,7 +166,7 @@ def test_donor_verifies_its_log_and_confirms_corruption_reported_by_the_recipien
         with pytest.raises(DamagedCopyError) as found:
             fetch(members.clone("new"), donor)
         with pytest.raises(error):
-            donor.check(found.value.index)
+            donor.check_reported_damage(found.value.index)
 
 
 def test_corrupt_segments_from_a_log_copy_can_be_repaired_from_a_peer(members: Members) -> None:
@@ -206,7 +209,7 @@ def test_interrupted_log_copy_fetches_purged_entries_from_a_second_donor(members
     with running(members.clone("donor")) as node, running(members.clone("other")) as peer:
         node.log.truncate_before(node.log.closed_segments()[1][1] - 1)
         rewrite(node, peer, 0)
-        with node.offer() as donor, pytest.raises(StaleOfferError):
+        with node.offer() as donor, pytest.raises(StaleCopyManifestError):
             fetch(machine, donor, before_read=after_reads(5, donor.close))
         with peer.offer() as donor:
             assert members.finish("new", machine, donor).outcome == "up"
@@ -232,7 +235,7 @@ def grow(node: Running, entries: list[Entry], last: int, rng: random.Random) -> 
         write = LogWrite(entries=part, hard_state=HardState(9, 5, stop))
         node.log.write(write)
         node.log.publish(write)
-        node.database.write(StateWrite(applied=stop))
+        node.database.write(StateDatabaseWrite(applied=stop))
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -251,7 +254,7 @@ def test_resumed_log_copy_does_not_store_overlapping_segments_twice(
         grow(recipient, entries, rng.randrange(1700, 3000), rng)
         grow(node, entries, 3500, rng)
         with node.offer() as donor, closing(Staging(own.path, donor.offer, recipient.log)) as copy:
-            while wanted := copy.wanted():
+            while wanted := copy.next_range_to_fetch():
                 data = donor.read(wanted.name, wanted.offset, wanted.length)
                 copy.write(wanted.name, wanted.offset, data)
         grow(node, entries, 3900, rng)

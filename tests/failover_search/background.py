@@ -90,13 +90,18 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
         choice.semi_sync.update(settings)
     if mysql.is_writable(source):
         record_source_writable(choice)
-        found = safety.assess_safety_when_async(safety.CommitSafety.of(choice), seconds_behind=0)
+        found = safety.assess_safety_when_async(
+            safety.CommitSafety.from_source_choice(choice), seconds_behind=0
+        )
         if asks:
             broken = unsafe_commits_problem(
                 choice.address, SemiSync(word="", settings=settings), others=0
             )
             found = safety.assess_safety_with_semi_sync(
-                safety.CommitSafety.of(choice), holds=not broken, breach=broken, has_caught_up=True
+                safety.CommitSafety.from_source_choice(choice),
+                holds=not broken,
+                breach=broken,
+                has_caught_up=True,
             )
         choice.is_safe, choice.unsafe = found.is_safe, found.unsafe
     return choice.SerializeToString(deterministic=True)
@@ -126,8 +131,8 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
 
 @cache
 def _settled(address: str, started: int) -> SemiSyncEvidence:
-    return SemiSyncEvidence(source=address, started=started or THIS_START).settled(NOW)
+    return SemiSyncEvidence(source=address, started=started or THIS_START).reset_as_safe(NOW)
 
 
 def doubt(testimony: SemiSyncEvidence) -> str:
-    return testimony.doubt(NOW, _SECONDS_SINCE_OUTAGE)
+    return testimony.unsafe_commits_reason(NOW, _SECONDS_SINCE_OUTAGE)

@@ -5,12 +5,12 @@ from dataclasses import fields, replace
 from functools import cache
 from typing import Any
 
-from kingbus.procedures.guard.rule import Action, Do
+from kingbus.procedures.guard.rule import Action, GuardAction
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
-from kingbus.source.choice.fitness import Judgement, judge
+from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
 from kingbus.source.monitor.safety import note_unsafe
-from kingbus.state.instances import ROLE_REPLICA, Instance, note_rejoined
+from kingbus.state.instances import ROLE_REPLICA, DatabaseInstance, record_former_source_rejoined
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
     PROMOTION_CALLING_OFF,
@@ -58,7 +58,9 @@ def steps(world: World, guard: int) -> Iterator[Step]:
     if not doubt:
         action = _decide(world.scenario, key, sights, agent.failed)
         if outcome := _act(world, guard, action):
-            yield Step(name, f"{name} {outcome[0]}", _noting_haste(world, action.do, outcome[1]))
+            yield Step(
+                name, f"{name} {outcome[0]}", _noting_haste(world, action.action, outcome[1])
+            )
     for server, sight in enumerate(sights):
         is_lost = key[2] in {"lost", relay.CLOSED} and not key[3]
         if sight is None or (is_lost and server == relay.source_of(world)):
@@ -68,15 +70,19 @@ def steps(world: World, guard: int) -> Iterator[Step]:
             yield Step(actor, f"{name} looks at {NAMES[server]}", seen)
         # As in `guard.watcher`, the view is older than the relay's answer to the look.
         do = _tend(world.scenario.rules, key, sight[0], sightings.suspect(seen, server))
-        if do is not Do.WATCH and (do is Do.NOTE_START or not world.is_locked(server)):
+        if do is not GuardAction.WATCH and (
+            do is GuardAction.NOTE_START or not world.is_locked(server)
+        ):
             text = f"{name} takes the step {do.name} at {NAMES[server]}"
             yield Step(actor, text, _noting_haste(world, do, _perform(seen, server, do)))
 
 
-def _noting_haste(before: World, do: Do, after: World) -> World:
+def _noting_haste(before: World, do: GuardAction, after: World) -> World:
     is_paused = relay.parsed(before.record).maintenance_until
-    is_change = do not in {Do.NOTE_START, Do.NOTE_WIPE}
-    is_failover = do is Do.PROMOTE and get_unfinished_promotion(relay.parsed(before.record)) is None
+    is_change = do not in {GuardAction.NOTE_START, GuardAction.NOTE_WIPE}
+    is_failover = (
+        do is GuardAction.PROMOTE and get_unfinished_promotion(relay.parsed(before.record)) is None
+    )
     is_hasty = (is_paused and is_change) or (is_failover and must_wait(before))
     return after._replace(was_hasty=True) if is_hasty else after
 
@@ -103,14 +109,14 @@ def note_replicas_starts(world: World) -> World:
         if is_reached and sightings.report(world, server) == world:
             key, seen = relay.view_key(world), relay.appearance(world, server)
             do = _tend(world.scenario.rules, key, seen, entry.suspect)
-            world = _perform(world, server, do) if do is Do.NOTE_START else world
+            world = _perform(world, server, do) if do is GuardAction.NOTE_START else world
     return world
 
 
 def _tell(world: World, guard: int, doubt: str) -> World:
     if world.asks_for_semi_sync:
         world = relay.amend(world, lambda choice: note_unsafe(choice, doubt))
-    return world.with_agent(guard, testimony=world.agents[guard].testimony.settled(NOW))
+    return world.with_agent(guard, testimony=world.agents[guard].testimony.reset_as_safe(NOW))
 
 
 @cache
@@ -120,7 +126,7 @@ def _decide(
     judgements = [
         _judge(_entry_key(key[0], sight[0].number), *sight)
         if sight
-        else Judgement(address=address, verdict="unreachable")
+        else PromotionAssessment(address=address, verdict="unreachable")
         for address, sight in zip(ADDRESSES, sights, strict=True)
     ]
     action: Action = scenario.rules.decide(
@@ -143,24 +149,26 @@ def _entry_key(record: bytes, server: int) -> tuple[tuple[str, Any], ...]:
 @cache
 def _judge(
     entry_key: tuple[tuple[str, Any], ...], seen: mysql.Appearance, compared: relay.Comparison
-) -> Judgement:
-    entry = Instance(**dict(entry_key))
-    return judge(entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=OURS)
+) -> PromotionAssessment:
+    entry = DatabaseInstance(**dict(entry_key))
+    return assess_promotion_fitness(
+        entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=OURS
+    )
 
 
 @cache
-def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance, suspect: str) -> Do:
+def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance, suspect: str) -> GuardAction:
     entry = replace(relay.entries(key[0])[seen.number], suspect=suspect)
     facts, before = mysql.facts_of(seen), mysql.facts_before(seen)
-    do: Do = rules.tend(relay.view_of(key), entry, facts, OURS, before)
+    do: GuardAction = rules.tend(relay.view_of(key), entry, facts, OURS, before)
     return do
 
 
 def _act(world: World, guard: int, action: Action) -> Outcome | None:
-    if action.do is Do.PROMOTE:
-        return promotions.start(world, guard, ADDRESSES.index(action.target))
+    if action.action is GuardAction.PROMOTE:
+        return promotions.start(world, guard, ADDRESSES.index(action.candidate_address))
     record = relay.promotion_in(world.record)
-    if action.do is not Do.CALL_OFF or record is None:
+    if action.action is not GuardAction.CALL_OFF or record is None:
         return None
     if record.state == PROMOTION_CALLING_OFF:
         return "ends the call-off", promotions.restore(world, guard)
@@ -172,24 +180,24 @@ def _act(world: World, guard: int, action: Action) -> Outcome | None:
     return "calls the promotion off", promotions.advance(world, PROMOTION_CALLING_OFF)
 
 
-def _perform(world: World, server: int, do: Do) -> World:
+def _perform(world: World, server: int, do: GuardAction) -> World:
     facts = relay.facts(world, server)
     match do:
-        case Do.NOTE_START:
+        case GuardAction.NOTE_START:
             return relay.edit(world, server, started=facts.started)
-        case Do.NOTE_WIPE:
+        case GuardAction.NOTE_WIPE:
             return relay.edit(world, server, is_wiped=True)
-        case Do.PROTECT:
+        case GuardAction.PROTECT:
             world = world.with_server(server, on=world.servers[server].on - {mysql.NO_PLUGIN})
             facts = relay.facts(world, server)
             return mysql.execute(
                 world, server, statements.enable_semi_sync_statements(facts, SAFE_SETTINGS)
             )
-        case Do.OPEN:
+        case GuardAction.OPEN:
             return mysql.execute(world, server, statements.make_writable_statements(facts))
-        case Do.FENCE:
+        case GuardAction.FENCE:
             return mysql.fence(world, server)
-        case Do.MOVE:
+        case GuardAction.MOVE:
             is_stuck = world.servers[server].channel in {"stuck", "stopped"}
             return world.with_server(server, channel="running") if is_stuck else world
         case _:
@@ -218,4 +226,4 @@ def rejoin(world: World, server: int, *, rewinds: bool) -> World:
         server, channel="running", damage="" if damage == "rolled-back" else damage
     )
     world = relay.edit(world, server, identity=facts.uuid, role=ROLE_REPLICA, started=facts.started)
-    return relay.amend(world, lambda choice: note_rejoined(choice, facts.uuid))
+    return relay.amend(world, lambda choice: record_former_source_rejoined(choice, facts.uuid))

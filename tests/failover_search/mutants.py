@@ -139,4 +139,4 @@ class Trial:
 
 
 def _effect(answer: object) -> object:
-    return (answer.do, answer.target) if isinstance(answer, rule.Action) else answer
+    return (answer.action, answer.candidate_address) if isinstance(answer, rule.Action) else answer

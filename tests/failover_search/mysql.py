@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import Grants
 from kingbus.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ThreadError
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
@@ -49,7 +49,7 @@ Gtids = tuple[tuple[int, int], ...]
 class _AllGrants(Grants):
     """Allows everything at once. Checking the real privileges would take a tenth of the search."""
 
-    def check(self, *_args: Any, **_options: Any) -> None:
+    def require_privileges(self, *_args: Any, **_options: Any) -> None:
         pass
 
 
@@ -127,7 +127,7 @@ def semi_sync_settings(server: Server) -> dict[str, str]:
 
 
 @cache
-def facts_of(seen: Appearance) -> Facts:
+def facts_of(seen: Appearance) -> DatabaseServerFacts:
     server, persisted = seen.server, dict(seen.server.persisted)
     semi_sync = SemiSync(
         word="master" if seen.is_mariadb else "source",
@@ -136,12 +136,12 @@ def facts_of(seen: Appearance) -> Facts:
         clients=int(seen.is_pulled_from),
         waiting=int(seen.has_waiting_commit),
     )
-    switch = semi_sync.variable(SEMI_SYNC)
+    switch = semi_sync.variable_name_for(SEMI_SYNC)
     number = _STRANGER if server.damage == "stranger" else seen.number
     executed = gtid_set(seen.executed, is_mariadb=seen.is_mariadb)
-    return Facts(
+    return DatabaseServerFacts(
         address=ADDRESSES[seen.number],
-        dialect=Dialect.of_server(_VERSIONS[seen.is_mariadb]),
+        dialect=Dialect.from_version_string(_VERSIONS[seen.is_mariadb]),
         version=_VERSIONS[seen.is_mariadb],
         uuid=identity(number, is_mariadb=seen.is_mariadb),
         server_id=number + 1,
@@ -163,7 +163,7 @@ def facts_of(seen: Appearance) -> Facts:
     )
 
 
-def facts_before(seen: Appearance) -> Facts | None:
+def facts_before(seen: Appearance) -> DatabaseServerFacts | None:
     """Return a guard's last look at a replica before its GTIDs changed; None if they have not."""
     if seen.server.damage not in {"reset", "dumped", "unsynced"}:
         return None
@@ -254,7 +254,7 @@ def end_waiting_commits(world: World, number: int, outcome: str) -> World:
 
 def fence(world: World, number: int) -> World:
     """Disconnect the clients whose commits wait, and make the server read-only."""
-    dialect = Dialect.of_server(_VERSIONS[world.scenario.is_mariadb])
+    dialect = Dialect.from_version_string(_VERSIONS[world.scenario.is_mariadb])
     world = end_waiting_commits(world, number, "unknown")
     return execute(world, number, [statements.fence(dialect)])
 

@@ -9,14 +9,14 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.failover import promotion_record
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     StepKind,
     required_semi_sync,
 )
 from kingbus.procedures.shared import read_only, statements
 from kingbus.procedures.shared.observations import Reachability, SettingsBeforeFence
-from kingbus.state.choice import REASON_FAILOVER, replaced
-from kingbus.state.instances import note_roles
+from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
+from kingbus.state.instances import record_roles_after_source_change
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
     PROMOTION_CALLED_OFF,
@@ -57,7 +57,7 @@ def take_step(world: World, agent: int) -> Outcome | None:
         return None
     if run.has_restarted:
         return give_up(world, agent, "it has restarted")
-    former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).former)
+    former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).old_source_address)
     world = sightings.report(world, run.candidate)
     is_back = former == relay.source_of(world) and world.reaches(agent, former)
     is_doubted = agent != OPERATOR or (
@@ -151,7 +151,7 @@ def _ended(world: World, agent: int, *, has_failed: bool) -> World:
     return world.with_agent(agent, run=None, failed=failed)
 
 
-def _begin(world: World, agent: int, scene: PromotionSnapshot) -> World:
+def _begin(world: World, agent: int, scene: PromotionObservations) -> World:
     run, choice = _run_of(world, agent), relay.parsed(world.record)
     is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reachability.LOST
     request = _beginning(
@@ -167,14 +167,16 @@ def _begin(world: World, agent: int, scene: PromotionSnapshot) -> World:
     config = relay.CONFIGS[world.asks_for_semi_sync]
     world = relay.amend(
         world,
-        lambda each: promotion_record.begin(
+        lambda each: promotion_record.begin_promotion(
             each, config, request, is_lost=is_lost or scene.abandons, now=NOW
         ),
     )
     return world.with_agent(agent, run=run._replace(record=relay.promotion_in(world.record)))
 
 
-def _perform(world: World, agent: int, kind: StepKind, scene: PromotionSnapshot) -> Outcome | None:
+def _perform(
+    world: World, agent: int, kind: StepKind, scene: PromotionObservations
+) -> Outcome | None:
     run, new = _run_of(world, agent), scene.new
     candidate = run.candidate
     if kind in {
@@ -216,7 +218,7 @@ def _perform(world: World, agent: int, kind: StepKind, scene: PromotionSnapshot)
     return f"takes the step {kind.name} at {NAMES[candidate]}", world
 
 
-def _fence(world: World, agent: int, scene: PromotionSnapshot) -> Outcome | None:
+def _fence(world: World, agent: int, scene: PromotionObservations) -> Outcome | None:
     run, old = _run_of(world, agent), scene.old.state
     assert old is not None and run.record is not None
     server = ADDRESSES.index(old.address)
@@ -224,7 +226,7 @@ def _fence(world: World, agent: int, scene: PromotionSnapshot) -> Outcome | None
     if old.address == scene.relay.source and not read_only.is_read_only_by_operator(entry, old):
         world = relay.edit(world, server, awaits_opening=True)
     if all(each.address != old.address for each in run.record.fenced):
-        before = SettingsBeforeFence.of(old)
+        before = SettingsBeforeFence.from_server_facts(old)
         were_on = sorted(before.were_on)
         fenced = {"address": old.address, "were_on": were_on, "persisted": before.persisted}
         world = advance(world, run.record.state, fenced=fenced)
@@ -236,13 +238,13 @@ def _fence(world: World, agent: int, scene: PromotionSnapshot) -> Outcome | None
     return f"fences {NAMES[server]}", mysql.fence(world, server)
 
 
-def _change(world: World, candidate: int, scene: PromotionSnapshot) -> Outcome | None:
+def _change(world: World, candidate: int, scene: PromotionObservations) -> Outcome | None:
     """Change the relay's source, unless the relay sees that the old source has more."""
     before, source = relay.parsed(world.record), relay.source_of(world)
     assert before.promotion.state == PROMOTION_BEGUN
     if relay.reach(world) != "lost" and world.only_at(source, RELAY):
         return None
-    choice = replaced(
+    choice = build_record_for_new_source(
         before,
         scene.relay.executed,
         address=scene.new.address,
@@ -250,7 +252,7 @@ def _change(world: World, candidate: int, scene: PromotionSnapshot) -> Outcome |
         reason=REASON_FAILOVER,
     )
     choice.is_replica = True
-    note_roles(before, choice)
+    record_roles_after_source_change(before, choice)
     world = relay.store(world, choice)._replace(is_pulling=False)
     if world.servers[candidate].lacks_rows or world.servers[candidate].has_filter:
         world = world._replace(has_chosen_incomplete=True)

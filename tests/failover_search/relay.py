@@ -12,12 +12,12 @@ from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.procedures.shared.observations import PromotionRecord, RelayState
 from kingbus.procedures.shared.record import parse_promotion_record
 from kingbus.procedures.shared.relay import relay_state
-from kingbus.servers.facts import Facts
-from kingbus.source.choice.fitness import Judgement, Verdict
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict
 from kingbus.source.monitor import safety
 from kingbus.state import instances
-from kingbus.state.choice import choice_for_config, primary_evidence
-from kingbus.state.instances import Instance
+from kingbus.state.choice import primary_evidence, update_source_for_new_config
+from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
 from tests.failover_search import mysql
 from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Rules, Step, World
@@ -38,8 +38,8 @@ def parsed(record: bytes) -> SourceChoice:
 
 
 @cache
-def entries(record: bytes) -> tuple[Instance, ...]:
-    return tuple(instances.instances_of(parsed(record), None))
+def entries(record: bytes) -> tuple[DatabaseInstance, ...]:
+    return tuple(instances.list_instances(parsed(record), None))
 
 
 @cache
@@ -54,7 +54,7 @@ def source_of(world: World) -> int:
 @cache
 def promotion_in(record: bytes) -> PromotionRecord | None:
     last = parsed(record).promotion
-    data: Any = views.promotion(last).model_dump()
+    data: Any = views.describe_promotion(last).model_dump()
     return parse_promotion_record(data) if last.id else None
 
 
@@ -62,7 +62,7 @@ def appearance(world: World, server: int) -> mysql.Appearance:
     return mysql.appearance(world, server, source=source_of(world))
 
 
-def facts(world: World, server: int) -> Facts:
+def facts(world: World, server: int) -> DatabaseServerFacts:
     return mysql.facts_of(appearance(world, server))
 
 
@@ -112,7 +112,7 @@ def _edited(record: bytes, server: int, **changes: Any) -> bytes:
 def ask_for_semi_sync(world: World, *, asks: bool) -> World:
     before = CONFIGS[world.asks_for_semi_sync]
     nothing = mysql.gtid_set((), is_mariadb=False)
-    choice = choice_for_config(
+    choice = update_source_for_new_config(
         SourceChoice.FromString(world.record), nothing, before, CONFIGS[asks]
     )
     return store(world, choice)._replace(asks_for_semi_sync=asks)
@@ -180,7 +180,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
         "obstacle": MAINTENANCE_ON_TEXT
         if is_paused
         else safety.explain_no_automatic_failover(choice, CONFIGS[asks]),
-        "promotion": views.promotion(choice.promotion).model_dump()
+        "promotion": views.describe_promotion(choice.promotion).model_dump()
         if choice.promotion.id
         else None,
         "seconds_since_failover": 0 if get_last_failover_time(choice) else None,
@@ -232,14 +232,14 @@ def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bo
 class Comparison(NamedTuple):
     """How a server's transactions compare with the relay's."""
 
-    verdict: Verdict
+    verdict: PromotionVerdict
     missing: int = 0
     seconds_behind: int = 0
 
 
 @cache
-def judgement_of(compared: Comparison) -> Judgement:
-    return Judgement(**compared._asdict())
+def judgement_of(compared: Comparison) -> PromotionAssessment:
+    return PromotionAssessment(**compared._asdict())
 
 
 def comparison(world: World, server: int) -> Comparison:

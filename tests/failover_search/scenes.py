@@ -5,12 +5,12 @@ from functools import cache
 from typing import NamedTuple
 
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     StepKind,
-    is_wiped,
-    was_unprotected,
+    has_old_source_lost_its_data,
+    may_have_lacked_semi_sync,
 )
-from kingbus.procedures.promotion.steps import next_step
+from kingbus.procedures.promotion.steps import next_promotion_step
 from kingbus.procedures.shared.observations import OldSourceState, PromotionError, Reachability
 from kingbus.state.promotion import OPEN, PROMOTION_SWITCHED
 from tests.failover_search import mysql, relay
@@ -35,18 +35,18 @@ class Sight(NamedTuple):
 
 
 @cache
-def decide(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run, StepKind | str]:
+def decide(sight: Sight, run: Run) -> tuple[PromotionObservations, Run, StepKind | str]:
     """Return the scene, what the run now remembers, and its next step or its reason to give up."""
     scene, run = _observe(sight, run)
-    if not scene.relay.is_changed and scene.relay.former != run.former:
+    if not scene.relay.is_changed and scene.relay.old_source_address != run.former:
         return scene, run, "the relay has changed its source meanwhile"
     try:
-        return scene, run, next_step(scene).kind
+        return scene, run, next_promotion_step(scene).kind
     except PromotionError as error:
         return scene, run, str(error)
 
 
-def _observe(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run]:
+def _observe(sight: Sight, run: Run) -> tuple[PromotionObservations, Run]:
     """Follow `Promotion._observe`."""
     state = relay.state_of(
         sight.view, run.candidate, sight.relayed, is_mariadb=sight.new.is_mariadb
@@ -66,23 +66,23 @@ def _observe(sight: Sight, run: Run) -> tuple[PromotionSnapshot, Run]:
             is_open = old.state and old.state.is_writable and not old.state.links
             is_free = old.state is not None and not sight.is_old_locked
             run = run._replace(abandons=not is_open and (sight.by_guard or is_free))
-    if old.state is not None and is_cut_off and is_wiped(state, old.state):
+    if old.state is not None and is_cut_off and has_old_source_lost_its_data(state, old.state):
         old = OldSourceState(reach=Reachability.GONE, address=old.address)
     if old.state is not None and run.was_unprotected is None:
-        was = was_unprotected(old.state, verified_start=sight.old_start)
+        was = may_have_lacked_semi_sync(old.state, verified_start=sight.old_start)
         run = run._replace(was_unprotected=was)
-    scene = PromotionSnapshot(
+    scene = PromotionObservations(
         relay=state,
         verdict=relay.judgement_of(sight.comparison),
-        old=replace(old, is_locked=True) if run.is_locked else old,
+        old=replace(old, holds_global_read_lock=True) if run.is_locked else old,
         new=mysql.facts_of(sight.new),
         done=frozenset((kind, "") for kind in run.done),
         is_cut_off=is_cut_off,
         by_guard=sight.by_guard,
-        suspect=sight.suspect,
-        is_old_suspect=sight.is_old_suspect,
+        candidate_row_loss_reason=sight.suspect,
+        may_old_source_lack_rows=sight.is_old_suspect,
         abandons=run.abandons,
-        was_unprotected=bool(run.was_unprotected),
+        may_have_lacked_semi_sync=bool(run.was_unprotected),
     )
     return scene, run
 

@@ -11,7 +11,7 @@ from kingbus.admin.failover.suspects import suspect_server_problem
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared.sightings import build_server_observation
 from kingbus.state import suspects
-from kingbus.texts import source_reseeded_command
+from kingbus.texts import format_source_reseeded_command
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import (
     EARLIER_START,
@@ -87,8 +87,10 @@ def reseeded(world: World, *, only_as_advised: bool = False) -> Iterator[Step]:
         problem = suspect_server_problem(entry, entries)
         if problem is None or not world.servers[server].is_up:
             continue
-        if not only_as_advised or problem.action == source_reseeded_command(entry.identity):
-            after = relay.amend(world, lambda choice, e=entry: suspects.clear(choice, e.identity))
+        if not only_as_advised or problem.action == format_source_reseeded_command(entry.identity):
+            after = relay.amend(
+                world, lambda choice, e=entry: suspects.clear_suspect_mark(choice, e.identity)
+            )
             after = after.with_server(server, lacks_rows=world.servers[server].has_unseen_crash)
             text = f"the operator runs `source reseeded` for {NAMES[server]}"
             yield Step("the choice of a suspect server", text, after)

@@ -19,10 +19,10 @@ def test_failover_model_keeps_its_invariants_under_any_two_faults(scenario):
 
 def test_model_checker_reports_a_restarted_source_that_is_never_made_writable():
     def tend(*arguments):
-        do = rule.tend(*arguments)
-        return rule.Do.WATCH if do is rule.Do.OPEN else do
+        do = rule.decide_server_action(*arguments)
+        return rule.GuardAction.WATCH if do is rule.GuardAction.OPEN else do
 
-    scenario = replace(SCENARIOS[0], rules=Rules(rule.decide, tend))
+    scenario = replace(SCENARIOS[0], rules=Rules(rule.decide_failover, tend))
     (violation,) = Search(scenario).run(faults=1).violations.values()
     assert violation.invariant == "a writable primary with semi sync appears"
     assert violation.steps == ("FAULT: db1 crashes", "db1 starts")

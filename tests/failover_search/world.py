@@ -44,12 +44,12 @@ class Rules(NamedTuple):
     """The rules for guards and for suspect servers, which `mutants` makes defective."""
 
     decide: Callable[..., rule.Action]
-    tend: Callable[..., rule.Do]
+    tend: Callable[..., rule.GuardAction]
     note_sighting: Callable[[bytes, suspects.ServerObservation], bytes] = note_sighting
     stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
 
 
-REAL_RULES: Final = Rules(rule.decide, rule.tend)
+REAL_RULES: Final = Rules(rule.decide_failover, rule.decide_server_action)
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)

@@ -146,13 +146,13 @@ def test_a_directory_and_a_store_that_is_away(world: World, modern: Installation
 def found_in(bucket: Path) -> dict[str, bytes]:
     """The files in an archive, as somebody finds them who has nothing else; and the GTIDs."""
     catalogue = Catalogue(DirectoryStore(bucket, owner="test"))
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     assert not catalogue.damaged
     end = catalogue.recoverable_until()
     assert end is not None
     return {"gtids": str(end.executed).encode()} | {
         file.row.served_name: b"".join(
-            file.chunk(catalogue.store, at) for at in range(len(file.chunks))
+            file.read_chunk(catalogue.store, at) for at in range(len(file.stored_chunk_sizes))
         )
         for file in catalogue.files()
     }

@@ -9,11 +9,11 @@ import pytest
 
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.comparison import executed_at
-from kingbus.procedures.rejoin.confirmation import doubts
+from kingbus.procedures.rejoin.confirmation import reasons_commits_may_be_confirmed
 from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.security.secrets import Secret
 from kingbus.servers.look import look
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from tests.support import servers
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.rejoins import address, ask, write
@@ -36,7 +36,9 @@ def test_commits_are_provably_unconfirmed_only_after_a_crash_during_semi_sync_wa
     extra += [] if is_mariadb else ["plugin_load_add=semisync_source.so"]
     installation = servers.mariadb() if is_mariadb else servers.modern()
     server = world.server(installation, "old", server_id=1, extra=extra)
-    session = Account(ADMIN_USER, Secret(ADMIN_PASSWORD)).at(address(server))
+    session = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD)).create_server_connection(
+        address(server)
+    )
     server.execute(f"SET GLOBAL {prefix}_enabled = OFF")
     server.execute("CREATE DATABASE shop")
     write(server, "CREATE TABLE t (id SERIAL)")
@@ -55,10 +57,15 @@ def test_commits_are_provably_unconfirmed_only_after_a_crash_during_semi_sync_wa
             (server.stop if is_clean else server.kill9)()
         server.start()
         with closing(session), tempfile.TemporaryFile() as spool:
-            split = GtidSplit(kept=kept, own=executed_at(session).subtract(kept))
-            assert split.own
-            log = own_log.read(session, split, world.directory, spool)
-            return next(doubts(log.runs.all, look(session), lost_at=time.time()), "")
+            split = GtidSplit(
+                shared_gtids=kept, unreplicated_gtids=executed_at(session).subtract(kept)
+            )
+            assert split.unreplicated_gtids
+            log = own_log.read_unreplicated_transactions(session, split, world.directory, spool)
+            return next(
+                reasons_commits_may_be_confirmed(log.runs.all, look(session), lost_at=time.time()),
+                "",
+            )
 
     assert not doubt()
     assert "did not see" in doubt(is_relayed=False)

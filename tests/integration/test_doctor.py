@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.cli.doctor.replica_servers import NEEDS
+from kingbus.cli.doctor.replica_servers import REQUIRED_PRIVILEGES
 from kingbus.cli.status import fetch_report
 from kingbus.health.checks.examination import find_problems
 from kingbus.servers.privileges import WORKER_STATUS_PRIVILEGES
@@ -74,7 +74,7 @@ def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
     source.execute("CREATE DATABASE twice")
     wait_for(replica.replica_errors, what="the replica to stop applying")
     typed.write_text(ADMIN_PASSWORD)
-    name = create_user(replica, "doctor", NEEDS + WORKER_STATUS_PRIVILEGES)
+    name = create_user(replica, "doctor", REQUIRED_PRIVILEGES + WORKER_STATUS_PRIVILEGES)
     user = ("--replica-user", name, "--password-file", str(typed), "--send-password")
     asked = node.command("doctor", *user, "--json")
     assert (asked.returncode, asked.stderr) == (2, "")

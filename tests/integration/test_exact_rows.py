@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
-from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
 from kingbus.rows.exact_rows import UNLOGGED_VALUE
 from tests.support import round_trips, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
@@ -122,10 +122,12 @@ def json_made_from_columns(trips: Trips) -> None:
         trips.run(f"INSERT INTO t VALUES (1, {value}, JSON_ARRAY(v))")
         if trips.server.installation.version >= version:
             table, (image,) = trips.there_and_back()
-            exact = table.columns[2].exact
+            exact = table.columns[2].wrap_for_exact_comparison
             assert trips.server.value(f"SELECT {exact('j')} <=> {exact(image[2])} FROM t")
         else:
-            with pytest.raises(InexactError, match=r"column j of exact\.t has JSON with"):
+            with pytest.raises(
+                NotReproducibleInSqlError, match=r"column j of exact\.t has JSON with"
+            ):
                 trips.there_and_back()
 
 
@@ -139,7 +141,7 @@ def altered_tables(trips: Trips) -> None:
         trips.create("id INT PRIMARY KEY, a INT, d DECIMAL(5,2), e ENUM('x','y'), c TEXT")
         events = trips.logged("INSERT INTO t VALUES (1, 2, 3, 'x', 'c')")
         trips.run(f"ALTER TABLE t {change}")
-        with pytest.raises(AlteredError, match=r"exact\.t was altered"):
+        with pytest.raises(TableAlteredError, match=r"exact\.t was altered"):
             trips.decode(events)
 
 

@@ -12,7 +12,7 @@ from kingbus.procedures.shared.observations import Reachability
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.security.secrets import Secret
 from kingbus.servers.login_policy import LoginPolicy
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from tests.support import processes, server_certificates, servers
 from tests.support.cluster import run_kingbus
 from tests.support.password_collector import PasswordCollector
@@ -131,8 +131,12 @@ def test_guard_does_not_treat_a_tls_certificate_mismatch_as_a_dead_server(world:
     server = world.server(servers.mariadb(), "db1", server_id=1, extra=tls)
 
     def reach(at: str, mode: str, ca: Path) -> Reachability:
-        policy = LoginPolicy(tls_mode=mode, ca=ca)
-        twin = Account(ADMIN_USER, Secret(ADMIN_PASSWORD), policy).at(at).twin()
+        policy = LoginPolicy(tls_mode=mode, ca_file=ca)
+        twin = (
+            OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD), policy)
+            .create_server_connection(at)
+            .create_second_connection()
+        )
         with closing(OldSource(twin, report=print)) as old:
             return old.observe(candidate="").reach
 

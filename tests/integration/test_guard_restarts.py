@@ -100,7 +100,7 @@ def test_guard_fails_over_after_replicas_lose_their_relay_node_and_then_the_sour
         return done.stdout + done.stderr
 
     def link(server: MySQLServer) -> ReplicaStatus:
-        return ReplicaStatus.of(server.replica_status())
+        return ReplicaStatus.from_status_row(server.replica_status())
 
     def node_of(server: MySQLServer) -> KingbusNode:
         return next(n for n in estate.cluster if link(server).address.endswith(f":{n.listen_port}"))

@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.mariadb import MariaDBGtid
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation
@@ -246,7 +246,9 @@ def test_out_of_order_mariadb_sequence_numbers_are_served_as_by_the_source(
             cursor.execute(question)
             found = cursor.fetchall()[0][0]
             ours = found.decode() if isinstance(found, bytes) else found
-            assert Position.parse(ours) == Position.parse(source.value(question)), question
+            assert MariadbGtidPosition.parse(ours) == MariadbGtidPosition.parse(
+                source.value(question)
+            ), question
     for position in ("", *written, "0-2-6,7-1-1", "0-2-2", "0-3-5,7-1-1", "0-1-12,7-1-1"):
         for until in ("", written[8]) if position in written[:8] else ("",):
             theirs = sent_from(source.port, position, until=until)

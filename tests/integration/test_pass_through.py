@@ -88,7 +88,7 @@ def test_query_results_use_the_clients_character_set_results(scene: Scene, name:
             rows(client, f"SET character_set_results = {name}")
         everywhere = (
             "SELECT 1 AS a, 'é' AS b, NULL AS c, @@character_set_results",
-            Dialect.of_server(direct.get_server_info()).log_status,
+            Dialect.from_version_string(direct.get_server_info()).binlog_status_statement,
             "SHOW VARIABLES LIKE 'binlog_checksum'",
         )
         for sql in everywhere:

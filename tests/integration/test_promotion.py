@@ -13,7 +13,7 @@ import pytest
 
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.security.secrets import Secret
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from tests.drills.estate.estates import linger
 from tests.support import processes, servers
 from tests.support.cluster import run_kingbus
@@ -395,8 +395,10 @@ def test_fencing_does_not_confirm_a_semi_sync_commit_interrupted_by_kill_query(
         followers = [session for session, state in states().items() if state == "Commit"]
         for session in followers[1:]:
             server.execute(f"KILL QUERY {session}")
-        account = Account(ADMIN_USER, Secret(ADMIN_PASSWORD))
-        old = OldSource(account.at(f"{server.host}:{server.port}"), report=print)
+        account = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
+        old = OldSource(
+            account.create_server_connection(f"{server.host}:{server.port}"), report=print
+        )
         with contextlib.closing(old):
-            assert "read_only" in old.shut().guards
+            assert "read_only" in old.force_read_only().guards
         assert all(each.exception(60) for each in commits)

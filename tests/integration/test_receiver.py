@@ -7,7 +7,7 @@ source can show: where its transactions end, what it sends after a restart, and 
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream, ResumePoint
+from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.wire import commands
 from kingbus.source.choice.candidates import SourceCheckError
@@ -43,7 +43,7 @@ def assert_boundaries_are_where_the_next_begins(source: MySQLServer) -> None:
             executed=executed, file_created=0, file_start=None, last_transaction=None,
             dump_position=4,
         )  # fmt: skip
-        stream = IngestStream(point, batch_bytes=1)
+        stream = BinlogStreamParser(point, batch_bytes=1)
         ends = {4}
         for packet in packets_of([rotate, *[event for _, event in events]]):
             stream.receive(packet)

@@ -8,7 +8,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.security.secrets import Secret
 from tests.drills.recovery.drills import (
@@ -118,7 +118,7 @@ def refused(
 def target_status(server: MySQLServer) -> TargetStatus:
     """What the command asks a restored server first."""
     address = Address(host="127.0.0.1", port=server.port)
-    target = Target(address, user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+    target = RestoredServer(address, user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
     try:
         return target.status()
     finally:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from tests.support import seeds
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_80, REPOSITORY
@@ -120,7 +120,7 @@ def test_server_cloned_from_a_replica_with_possible_data_loss_inherits_the_warni
         return {row["address"]: row for row in node.get("/instances")}
 
     identity = rows()[address(donor)]["identity"]
-    with client(node.admin_url, None) as api:
+    with create_admin_client(node.admin_url, None) as api:
         against = rows()[address(pair.source)]["identity"]
         result = {"identity": identity, "against": against, "difference": "its disk has failed"}
         api.put_instances_verification(result)

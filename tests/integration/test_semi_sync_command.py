@@ -10,7 +10,7 @@ from kingbus.procedures.shared import statements
 from kingbus.security.secrets import Secret
 from kingbus.servers.look import look
 from kingbus.servers.semi_sync import SAFE_SETTINGS
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from tests.support import servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
@@ -106,8 +106,14 @@ def test_a_full_source_is_freed_without_any_credentials_of_the_relay(
     installation = servers.modern() if is_mysql else servers.mariadb()
     source = world.server(installation, "source", server_id=1, extra=extra)
     source.execute("CREATE USER app")
-    with closing(Account(ADMIN_USER, Secret(ADMIN_PASSWORD)).at(address(source))) as server:
-        server.perform(statements.enable_semi_sync_statements(look(server), SAFE_SETTINGS))
+    with closing(
+        OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD)).create_server_connection(
+            address(source)
+        )
+    ) as server:
+        server.execute_statements(
+            statements.enable_semi_sync_statements(look(server), SAFE_SETTINGS)
+        )
     logins = world.directory / "logins.json"
     logins.write_text("{")
     environment = {

@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.procedures.shared import rights
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
 from tests.support.installations import MARIADB, MYSQL_57, Installation
@@ -58,16 +58,16 @@ def test_query_results_are_complete_despite_restrictive_global_settings(
         assert look(admin).started == facts.started > 0
     assert len(facts.skips) == 1 and facts.links[0].tls["SSL"] == "1"
     sent = json.dumps(facts.to_json())
-    assert Facts.from_json(json.loads(sent)) == facts and "IDENTIFIED" not in sent
+    assert DatabaseServerFacts.from_json(json.loads(sent)) == facts and "IDENTIFIED" not in sent
     for name in facts.to_json():
         with pytest.raises(ValueError, match="expected"):
-            Facts.from_json(facts.to_json() | {name: 0.5})
+            DatabaseServerFacts.from_json(facts.to_json() | {name: 0.5})
 
-    target = Target(address, user="ana", password=password)
+    target = RestoredServer(address, user="ana", password=password)
     with contextlib.closing(target), pytest.raises(TargetError, match="binlog readers") as refusal:
         target.status()
     grant_as_advised(server, refusal.value.hint)
-    with contextlib.closing(Target(address, user="ana", password=password)) as target:
+    with contextlib.closing(RestoredServer(address, user="ana", password=password)) as target:
         assert target.status().server_id == 5
 
 
@@ -78,7 +78,9 @@ def test_server_status_is_readable_with_skip_grant_tables(world: World) -> None:
     server.set_extra(["skip_grant_tables=1"])
     server.start()
     address = Address(host="127.0.0.1", port=server.port)
-    with contextlib.closing(Target(address, user="anybody", password=Secret("any"))) as target:
+    with contextlib.closing(
+        RestoredServer(address, user="anybody", password=Secret("any"))
+    ) as target:
         assert target.status().server_id == 5
 
 
@@ -95,7 +97,7 @@ def test_missing_privileges_do_not_hide_group_replication_membership(world: Worl
     extra.append(f"loose-group_replication_group_name={groups.GROUP}")
     extra.append("loose-group_replication_start_on_boot=OFF")
     server = world.server(modern(), "server", server_id=5, extra=extra)
-    user = create_user(server, "ana", rights.ALWAYS)
+    user = create_user(server, "ana", rights.REQUIRED_PROMOTION_PRIVILEGES)
     server.execute("SET PERSIST super_read_only = ON")
     with promoting(server.port, user) as client, pytest.raises(KingbusError) as refusal:
         look(client)

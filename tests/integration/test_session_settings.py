@@ -13,7 +13,7 @@ from kingbus.procedures.undo.session import Session
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from kingbus.servers.server_info import SourceInfo
 from tests.support.installations import MARIADB, MYSQL_57, MYSQL_80, Installation
 from tests.support.servers import (
@@ -108,7 +108,11 @@ def test_relay_sessions_override_global_defaults_such_as_sql_mode(
     server.execute("SET GLOBAL init_connect = %s", INIT_CONNECT + other_channel)
 
     assert trio.run(ask_as_receiver, server).variables.keys() == usual.variables.keys()
-    with closing(Account(REPLICATION_USER, Secret(REPLICATION_PASSWORD)).at(address)) as session:
+    with closing(
+        OperatorAccount(REPLICATION_USER, Secret(REPLICATION_PASSWORD)).create_server_connection(
+            address
+        )
+    ) as session:
         found = dict(session.rows("SHOW SESSION VARIABLES"))
         assert {name: found[name] for name in EXPECTED} == EXPECTED
         assert found.get("tx_isolation", found.get("transaction_isolation")) == "REPEATABLE-READ"
@@ -120,7 +124,9 @@ def test_relay_sessions_override_global_defaults_such_as_sql_mode(
     # A fence stops an undo, but not the commands that administer the server.
     server.execute("SET GLOBAL TRANSACTION READ ONLY")
     password = Secret(ADMIN_PASSWORD)
-    with closing(Account(ADMIN_USER, password).at(address)) as session:
+    with closing(
+        OperatorAccount(ADMIN_USER, password).create_server_connection(address)
+    ) as session:
         session.ask("INSERT INTO shop.logins VALUES (NULL)")
     assert server.value("SELECT COUNT(*) FROM shop.logins") == logins + 1
     with (

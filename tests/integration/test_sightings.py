@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from kingbus.security.secrets import Secret
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
 from tests.support import installations, servers
 from tests.support.scenes.failover import address
@@ -28,13 +28,15 @@ def test_source_crash_is_detected_despite_later_binlog_rotations_and_a_clean_res
 ):
     installation, lines = SERVERS[name]
     server = world.server(installation(), "db", server_id=1, extra=("sync_binlog=0", *lines))
-    account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+    account = OperatorAccount(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
 
     def sighting(since):
         server.execute("FLUSH BINARY LOGS")
-        with closing(account.at(address(server))) as login:
+        with closing(account.create_server_connection(address(server))) as login:
             return add_binlog_evidence(
-                login, read_row_loss_signs(login, login.address).sighting(), since=since
+                login,
+                read_row_loss_signs(login, login.address).to_server_observation(),
+                since=since,
             )
 
     first = sighting(None)
@@ -55,12 +57,14 @@ def test_source_crash_is_detected_despite_later_binlog_rotations_and_a_clean_res
 
 def test_clean_shutdown_is_detected_after_reset_master(world: World):
     server = world.server(servers.mariadb(), "db", server_id=1, extra=("sync_binlog=0",))
-    account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+    account = OperatorAccount(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
 
     def sighting(since):
-        with closing(account.at(address(server))) as login:
+        with closing(account.create_server_connection(address(server))) as login:
             return add_binlog_evidence(
-                login, read_row_loss_signs(login, login.address).sighting(), since=since
+                login,
+                read_row_loss_signs(login, login.address).to_server_observation(),
+                since=since,
             )
 
     server.execute("RESET MASTER")

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from kingbus.cli.main import invoke
 from kingbus.daemon.tls.certificates import Certificates
-from kingbus.security.authority import Authority, public_key_fingerprint
+from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
 from kingbus.security.secrets import ClusterSecret
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.issued import AUTHORITY, EXPIRED, authority_file, issue, issue_to_client
@@ -32,12 +32,12 @@ def node(tmp_path: Path) -> Iterator[KingbusNode]:
     made.kill9()
 
 
-def client(node: KingbusNode, authority: Authority) -> httpx.Client:
+def client(node: KingbusNode, authority: ClusterCertificateAuthority) -> httpx.Client:
     context = ssl.create_default_context(cadata=authority.certificate())
     return httpx.Client(base_url=node.admin_url, verify=context, trust_env=False)
 
 
-def status(node: KingbusNode, authority: Authority) -> dict[str, Any]:
+def status(node: KingbusNode, authority: ClusterCertificateAuthority) -> dict[str, Any]:
     with client(node, authority) as api:
         return api.get("/status").raise_for_status().json()["data"]
 
@@ -66,7 +66,7 @@ def test_https_works_with_the_cluster_ca_and_no_certificate_file(
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
     node.configure(cluster_key_file=str(tmp_path / "cluster.key"))
-    authority = Authority.of(secret)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(secret)
 
     assert node.start()["admin"] == node.admin_url
     (shown,) = [each for each in status(node, authority)["certificates"] if each["use"] == "admin"]
@@ -124,7 +124,7 @@ def test_revoked_client_certificate_is_refused_by_admin_api_and_metrics(
     """Of the admin API and the metrics, though the file for them goes on naming its authority."""
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
-    file = authority_file(tmp_path, Authority.of(secret))
+    file = authority_file(tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secret))
     node.configure(
         cluster_key_file=str(tmp_path / "cluster.key"), tls={"admin": {"client-ca": str(file)}}
     )
@@ -132,7 +132,13 @@ def test_revoked_client_certificate_is_refused_by_admin_api_and_metrics(
 
     def known_as(name: str) -> httpx.Client:
         context = ssl.create_default_context(cafile=file)
-        context.load_cert_chain(issue_to_client(tmp_path, name, authority=Authority.of(secret)))
+        context.load_cert_chain(
+            issue_to_client(
+                tmp_path,
+                name,
+                authority=ClusterCertificateAuthority.derive_from_cluster_key(secret),
+            )
+        )
         return httpx.Client(base_url=node.admin_url, verify=context, trust_env=False)
 
     metrics = f"https://127.0.0.1:{node.metrics_port}/metrics"
@@ -154,7 +160,11 @@ def test_cluster_issued_client_certificate_authenticates_the_account_it_names(
     """Of the account of its name, without any setting. Nobody is asked for one before."""
     secret = ClusterSecret.generate()
     secret.store(tmp_path / "cluster.key")
-    authority, token, ana = Authority.of(secret), tmp_path / "token", tmp_path / "ana.pem"
+    authority, token, ana = (
+        ClusterCertificateAuthority.derive_from_cluster_key(secret),
+        tmp_path / "token",
+        tmp_path / "ana.pem",
+    )
     token.write_text("a-token\n")
     node.configure(cluster_key_file=str(tmp_path / "cluster.key"), auth={"token-file": str(token)})
     node.start()
@@ -220,7 +230,7 @@ def test_cli_commands_verify_the_nodes_certificate_using_the_cluster_key_without
     other.store(files[1])
     node.configure(cluster_key_file=str(files[0]))
     node.start()
-    authority = Authority.of(secret)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(secret)
     wait_for(lambda: status(node, authority)["role"] == "leader", what="a leader")
     second = KingbusNode("n2", tmp_path / "n2", settings=SMALL)
     second.admin_url = second.admin_url.replace("http:", "https:")
@@ -265,7 +275,9 @@ def test_local_cli_commands_still_verify_the_node_after_many_ca_rotations(
     with httpx.Client(base_url=node.admin_url, verify=False, trust_env=False) as api:
         for _ in range(10):
             wait_for(lambda: api.post("/cluster/ca/rotate").is_success, what="a rotation")
-    present = Authority.of(ClusterSecret.load(node.data_dir / "cluster.key"), 11)
+    present = ClusterCertificateAuthority.derive_from_cluster_key(
+        ClusterSecret.load(node.data_dir / "cluster.key"), 11
+    )
     own = ["--config", str(node.config_file)]
     wait_for(
         lambda: (

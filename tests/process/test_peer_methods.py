@@ -22,7 +22,11 @@ from kingbus.membership.cluster import Cluster
 from kingbus.node.discovery import CLUSTER_CALL_METHOD, HEALTH_CALL_METHOD, ask_cluster
 from kingbus.replicas.nodes import neighbours
 from kingbus.retention import replica_tracker
-from kingbus.security.authority import MEMBER_ROLE, Authority, Identity
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+)
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
@@ -52,7 +56,7 @@ FOR_MEMBERS = {
     neighbours.DRAIN_RPC_METHOD,
     forwarding.FORWARD_RPC_METHOD,
     replica_tracker.RETENTION_RPC_METHOD,
-    reads.CALL_METHOD,
+    reads.ARCHIVE_READS_RPC_METHOD,
     cluster_status.STATUS_RPC_METHOD,
     cluster_status.EXIT_REPORT_RPC_METHOD,
     history.HISTORY_RPC_METHOD,
@@ -118,7 +122,7 @@ async def test_each_peer_method_admits_only_authorized_callers(
             cluster=Cluster(cluster_id=of),
             random=random.Random(1),
             security=PeerTls(
-                Identity(cluster_id=of, member_id=member_id, role=MEMBER_ROLE),
+                MemberCertificateIdentity(cluster_id=of, member_id=member_id, role=MEMBER_ROLE),
                 secret=lambda: secret,
             ),
         )
@@ -127,7 +131,11 @@ async def test_each_peer_method_admits_only_authorized_callers(
     learner, newcomer, removed = map(added, ("learner", "newcomer", "removed"))
     node.ask("DELETE", "/members", {"name": "removed"})
     client = client_context("")
-    client.load_cert_chain(issue_to_client(tmp_path, authority=Authority.of(KEY)))
+    client.load_cert_chain(
+        issue_to_client(
+            tmp_path, authority=ClusterCertificateAuthority.derive_from_cluster_key(KEY)
+        )
+    )
     ask = partial(call_url, url, timeout_seconds=5)
     callers: dict[str, tuple[Caller, set[str]]] = {
         "a learner": (member(learner), FOR_MEMBERS),

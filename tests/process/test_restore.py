@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from kingbus.config import ArchiveSection
-from kingbus.daemon.trial import TRIAL_WARNING_TEXT, begins_trial, record_restore_origin
+from kingbus.daemon.trial import TRIAL_WARNING_TEXT, record_restore_origin, starts_as_trial_restore
 from tests.support.archive.restore import archive_of
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.waiting import wait_for
@@ -96,9 +96,9 @@ def test_restored_cluster_counts_as_a_test_restore_if_its_archive_location_diffe
     same, spelled, other = (
         ArchiveSection.model_validate({"to": to}) for to in ("s3://abc/a", "s3://abc/a/", "/b")
     )
-    assert not begins_trial(tmp_path, other)
+    assert not starts_as_trial_restore(tmp_path, other)
     record_restore_origin(tmp_path, same)
-    assert begins_trial(tmp_path, other)
-    assert begins_trial(tmp_path, None)
-    assert not begins_trial(tmp_path, spelled)
-    assert not begins_trial(tmp_path, other)
+    assert starts_as_trial_restore(tmp_path, other)
+    assert starts_as_trial_restore(tmp_path, None)
+    assert not starts_as_trial_restore(tmp_path, spelled)
+    assert not starts_as_trial_restore(tmp_path, other)

@@ -9,7 +9,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.token_text import TokenText, new_secret
-from kingbus.daemon.startup.token_join import Introduction
+from kingbus.daemon.startup.token_join import JoinDiscoveryReply
 from tests.support import skips
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.processes import free_port
@@ -267,4 +267,4 @@ def test_a_reply_from_a_non_kingbus_server_at_the_admin_url_is_an_error(answer: 
 
     token = TokenText(fingerprint="ab" * 32, secret=new_secret())
     with pytest.raises(AdminApiError, match="did not answer like a kingbus admin API"):
-        Introduction.ask(Api(), token)  # type: ignore[arg-type]
+        JoinDiscoveryReply.fetch_from_admin_api(Api(), token)  # type: ignore[arg-type]

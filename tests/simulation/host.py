@@ -12,12 +12,12 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from kingbus.membership.cluster import Cluster
-from kingbus.node.changes import taken
-from kingbus.node.core import CoreStorage, initial_hard_state, to_raft_conf_state
+from kingbus.node.changes import apply_conf_change_entry
+from kingbus.node.core import RaftStorageAdapter, initial_hard_state, to_raft_conf_state
 from kingbus.node.machine import AppliedBatch
 from kingbus.node.proposals import Proposal, Proposals
-from kingbus.node.succession import Succession
-from kingbus.node.writes import gather
+from kingbus.node.succession import EarlyElectionSchedule
+from kingbus.node.writes import combine_queued_writes
 from kingbus.pb import record_pb2
 from kingbus.raft.config import RaftConfig
 from kingbus.raft.errors import ProposalDroppedError, RaftError
@@ -37,7 +37,7 @@ from kingbus.raft.types import (
     Snapshot,
     decode_conf_change,
 )
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import decode
 from kingbus.storage.log import LogWrite
 from tests.simulation.receiver import Receiver
@@ -98,20 +98,22 @@ class Host:
             assert log.installed.start.index + 1 == log.first_index()
             database.install(log.installed)
         record = database.members_record
-        cluster = Cluster.from_record(record) if record is not None else self.initial.emptied()
+        cluster = (
+            Cluster.from_record(record) if record is not None else self.initial.without_members()
+        )
         self.cluster = cluster
         conf_index, conf_state = database.conf
         assert options.joint or conf_state == to_raft_conf_state(cluster), (
             f"{self.id} comes back with {conf_state} and the membership {cluster}"
         )
-        self.relay = Relays.load(database=database, log=_Packets(log), runner=run_inline)
+        self.relay = RelayStateMachine.load(database=database, log=_Packets(log), runner=run_inline)
         self.applied = self.relay.applied_index
         hard_state = initial_hard_state(log.hard_state, applied=self.applied, log=log)
         self.saved = self.latest = log.hard_state
         self.core = RawNode(
             RaftConfig(
                 id=self.id,
-                storage=CoreStorage(log, hard_state, conf_state),
+                storage=RaftStorageAdapter(log, hard_state, conf_state),
                 random=self.rng,
                 applied=self.applied,
                 conf_index=conf_index,
@@ -119,7 +121,7 @@ class Host:
             )
         )
         if log.last_index() == 0 and log.hard_state.is_empty and self.id in self.initial:
-            self.core.bootstrap([(m.id, m.to_context().SerializeToString()) for m in self.initial])
+            self.core.bootstrap([(m.id, m.to_protobuf().SerializeToString()) for m in self.initial])
         self.append_queue: deque[Message] = deque()
         self.apply_queue: deque[Message] = deque()
         self.responses: list[Message] = []
@@ -133,7 +135,7 @@ class Host:
         # In ticks of its own: when it heard from whom, from its leader, and since when it leads.
         self.ticks = self.leader_tick = self.leads_since = 0
         self.heard_tick: dict[int, int] = {}
-        self.succession = Succession(self.id)
+        self.succession = EarlyElectionSchedule(self.id)
         self.receiver = Receiver(self)
         self.world.checks.note_start(self)
         self._tick_later(self.rng.uniform(0, self.tick_ms))
@@ -395,7 +397,7 @@ class Host:
 
     def _begin_write(self) -> None:
         self.writes_soon = False
-        gathered = gather(self.append_queue, self.saved)
+        gathered = combine_queued_writes(self.append_queue, self.saved)
         if gathered.hard_state is not None:
             self.latest = gathered.hard_state
         if not gathered.needs_write:
@@ -492,7 +494,7 @@ class Host:
             if self.world.options.joint:
                 change: ConfChange | ConfChangeV2 = decode_conf_change(entry)
             else:
-                change, cluster, _ = taken(entry, cluster)
+                change, cluster, _ = apply_conf_change_entry(entry, cluster)
                 members[entry.index] = cluster.to_record()
             changes.append((entry.index, change))
         was_member = self.id in self.database.conf[1].members
@@ -511,7 +513,7 @@ class Host:
         self._feed(entries, members)
         self.applied = entries[-1].index
         self.cluster = cluster
-        self.proposals.settle(entries, errors={})
+        self.proposals.complete_applied_entries(entries, errors={})
         self._observe()
         if self.core.role is Role.LEADER and entries[-1].term == self.core.term:
             if not self.ready_term:
@@ -583,7 +585,9 @@ class Host:
         data = SnapshotData.decode(snapshot.data)
         assert snapshot.index > self.applied, (snapshot.index, self.applied)
         self.database.install(data)
-        self.relay = Relays.load(database=self.database, log=_Packets(self.log), runner=run_inline)
+        self.relay = RelayStateMachine.load(
+            database=self.database, log=_Packets(self.log), runner=run_inline
+        )
         self.applied = self.relay.applied_index
         assert self.applied == snapshot.index
         record = self.database.members_record

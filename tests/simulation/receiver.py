@@ -16,14 +16,14 @@ from kingbus.binlog.errors import (
     StreamEndedError,
     UnknownFileError,
 )
-from kingbus.binlog.ingest import IngestedBatch, IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
 from kingbus.node.proposals import Proposal
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.servers.session_plan import plan_replication_session
-from kingbus.servers.wire.commands import by_gtid
+from kingbus.servers.wire.commands import to_gtid_resume_point
 from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.history import Difference, differing
+from kingbus.source.choice.history import DivergenceKind, differing
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source
@@ -52,7 +52,7 @@ class Receiver:
         self._generation = 0
         self._opening: Proposal | None = None
         self._session = 0
-        self._stream: IngestStream | None = None
+        self._stream: BinlogStreamParser | None = None
         self._held = b""  # what the steady path has left of the last read
         self._outbox: deque[IngestedBatch] = deque()
         self._waiting: deque[tuple[Proposal, int]] = deque()
@@ -86,10 +86,10 @@ class Receiver:
         plan = plan_replication_session(state, state.source_config, info, new_epoch=self._new_epoch)
         if not self._fits():
             lost = server_gtid_sets(info).find_irrecoverable_gtids(state.executed, state.source)
-            if lost and state.differing.against(info.server_uuid) is not None:
+            if lost and state.differing.get_divergence(info.server_uuid) is not None:
                 return
             if lost:
-                told = Command(history_differs=differing(info, Difference.LOST, lost))
+                told = Command(history_differs=differing(info, DivergenceKind.LOST, lost))
                 with contextlib.suppress(ProposalDroppedError):
                     host.propose(encode(told))
                 return
@@ -97,7 +97,7 @@ class Receiver:
             newest = max(self._world.checks.leaders)
             assert newest > host.ready_term, "the source was set up for what is applied"
             return
-        if state.differing.against(info.server_uuid) and self._refused == info.server_uuid:
+        if state.differing.get_divergence(info.server_uuid) and self._refused == info.server_uuid:
             return
         self._refused = info.server_uuid
         wanted = ReceiverSession(
@@ -120,7 +120,7 @@ class Receiver:
     def _fits(self) -> bool:
         state = self._host.relay.state
         executed = None if state.is_empty and not state.session else state.executed
-        return as_source(self._world.source.info(), executed, known=state.source).pulls
+        return as_source(self._world.source.info(), executed, known=state.source).allows_replication
 
     def _open(self) -> None:
         opening = self._opening
@@ -140,8 +140,8 @@ class Receiver:
         point = state.resume_point()
         assert point.session == self._session
         if self._ask_by_gtid:
-            point = by_gtid(point)
-        self._stream = IngestStream(point, batch_bytes=self._world.options.batch_bytes)
+            point = to_gtid_resume_point(point)
+        self._stream = BinlogStreamParser(point, batch_bytes=self._world.options.batch_bytes)
         self._connection = self._world.source.connect(point)
         self._world.checks.note_pull(self._host.ready_term, self._host.id)
 
@@ -179,10 +179,10 @@ class Receiver:
             return
         is_idle, data, self._held = not data, self._held + data, b""
         if not is_idle and self._world.rng("receive path").random() < STEADY_SHARE:
-            batch = self._stream.take_steady(data, None, len(data))
+            batch = self._stream.parse_on_fast_path(data, None, len(data))
             if batch is not None:
-                self._held = data[batch.used :]
-                self._outbox += [batch] if batch.used else []
+                self._held = data[batch.consumed_bytes :]
+                self._outbox += [batch] if batch.consumed_bytes else []
                 return
         self._stream.receive(data)
         try:

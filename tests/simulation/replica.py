@@ -13,9 +13,9 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Heartbeat, Rotate
 from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row, clip_row_to_visible_end
+from kingbus.relay.served_rows import IndexedBatchMetadata, clip_row_to_visible_end
 from kingbus.replicas.dump.made_events import GeneratedEvent
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
@@ -45,7 +45,7 @@ class _Dump:
     """One dump on its way."""
 
     host: "Host"
-    relay: Relays
+    relay: RelayStateMachine
     """The node's when it began: another after a restart, and after a snapshot was installed."""
     session: DumpSession
     index: int = 0
@@ -133,19 +133,21 @@ class Replica:
     def _find(self, dump: _Dump, begin: DumpStart) -> None:
         state = dump.host.relay.state
         last = min(begin.file.last_index, state.visible.index)
-        row = dump.host.relay.default._search(
+        row = dump.host.relay.default._binary_search_position(
             begin.file.ordinal, begin.file.first_index, last, begin.position, spans_before=0
         )
         assert row is not None, "a file has a row for each of its visible positions"
         row = clip_row_to_visible_end(row, state.visible)
-        dump.index, dump.packet = row.index, row.row.packets
-        if begin.position > row.row.end_position:
+        dump.index, dump.packet = row.index, row.batch_row.packets
+        if begin.position > row.batch_row.end_position:
             return
         packet = self._batch(dump, row.index).find_packet_at_position(begin.position)
         if packet is not None:
             dump.packet = packet
         else:
-            assert begin.position == row.row.end_position, "an event begins where one was seen"
+            assert begin.position == row.batch_row.end_position, (
+                "an event begins where one was seen"
+            )
 
     def _take_refusal(self, refusal: DumpRefusedError) -> None:
         """Only what was purged may be refused; the replica is set up anew behind it."""
@@ -176,32 +178,34 @@ class Replica:
         moved = False
         for index, stored in database.batch_rows(0, dump.index, ROWS):
             if index <= visible.index:
-                moved |= self._pass(dump, clip_row_to_visible_end(Row(index, stored), visible))
+                moved |= self._pass(
+                    dump, clip_row_to_visible_end(IndexedBatchMetadata(index, stored), visible)
+                )
         if not moved:
-            for made in dump.session.at_end(visible):
+            for made in dump.session.events_at_end_of_log(visible):
                 self._take_made(made.event)
 
-    def _pass(self, dump: _Dump, row: Row) -> bool:
+    def _pass(self, dump: _Dump, row: IndexedBatchMetadata) -> bool:
         first = dump.packet if row.index == dump.index else 0
-        if first >= row.row.packets:
+        if first >= row.batch_row.packets:
             return False
         self.world.checks.note_served(row.index)
         session, state = dump.session, dump.host.relay.state
-        file = state.file(row.row.file)
+        file = state.file(row.batch_row.file)
         if file is None or not session.is_unpurged_in(state):
             raise session.purged()
         if file.ordinal != session.file:
-            for made in session.enter(file, left=state.file(session.file)):
+            for made in session.enter_next_file(file, left=state.file(session.file)):
                 self._take_made(made.event)
-        if not session.skips(row, first, file):
+        if not session.skip_row_if_not_needed(row, first, file):
             batch = self._batch(dump, row.index)
-            for piece in session.pieces(row, batch, first, file, state):
+            for piece in session.select_pieces_to_send(row, batch, first, file, state):
                 if isinstance(piece, GeneratedEvent):
                     self._take_made(piece.event)
                 else:
                     for packet in range(piece.first, piece.last):
                         self._take_stored(row.index, file, bytes(batch.event(packet)))
-        dump.index, dump.packet = row.index, row.row.packets
+        dump.index, dump.packet = row.index, row.batch_row.packets
         return True
 
     # -- what comes -----------------------------------------------------------------------------

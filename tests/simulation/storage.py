@@ -17,7 +17,7 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
 from kingbus.storage.log import LogWrite
-from kingbus.storage.state_store import StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite
 from tests.support.relay_node import MemoryDatabase
 
 
@@ -143,7 +143,9 @@ class DatabaseModel(MemoryDatabase):
         self.conf: tuple[int, ConfState] = (0, ConfState())
         self.starts: dict[int, Start] = {}
         self._durable = self._image()
-        self._unsynced: list[tuple[StateWrite, tuple[int, ConfState], dict[int, Start]]] = []
+        self._unsynced: list[
+            tuple[StateDatabaseWrite, tuple[int, ConfState], dict[int, Start]]
+        ] = []
         self._new_starts: dict[int, Start] = {}
 
     def _image(self) -> tuple[object, ...]:
@@ -168,7 +170,7 @@ class DatabaseModel(MemoryDatabase):
         if start.index not in self.starts:
             self._new_starts[start.index] = start
 
-    def write(self, changes: StateWrite) -> None:
+    def write(self, changes: StateDatabaseWrite) -> None:
         self.write_deferred()
         starts, self._new_starts = self._new_starts, {}
         if changes.members is not None:
@@ -178,7 +180,7 @@ class DatabaseModel(MemoryDatabase):
         self._store(changes, self.conf, starts)
 
     def _store(
-        self, changes: StateWrite, conf: tuple[int, ConfState], starts: dict[int, Start]
+        self, changes: StateDatabaseWrite, conf: tuple[int, ConfState], starts: dict[int, Start]
     ) -> None:
         super().write(changes)
         self.conf = conf

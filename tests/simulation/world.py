@@ -815,7 +815,7 @@ class World:
                 return
             uuid = source.info().server_uuid
             leader = self.leader()
-            known = leader is not None and leader.relay.state.differing.against(uuid)
+            known = leader is not None and leader.relay.state.differing.get_divergence(uuid)
             source.is_past = bool(known)
             self.later(1000, "a look at the source", None, look)
 

@@ -4,7 +4,7 @@ from kingbus.archive import archived_file, chunks, file_upload, piece_writer, pi
 from kingbus.archive.archiver import Archiver
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.dumper import ArchiveDumper
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
@@ -23,7 +23,7 @@ class ArchivedNode:
         compression: str = "none",
         retry_for_seconds: float = 0.0,
         open_every: float | None = None,
-        runner: Runner = run_inline,
+        runner: ThreadRunner = run_inline,
     ) -> None:
         self.node = node
         self.store = store or MemoryStore()

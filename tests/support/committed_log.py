@@ -20,15 +20,15 @@ from kingbus.config.loading import load
 from kingbus.node.machine import AppliedBatch
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.batches import UNREAD_BYTES_MIN
 from kingbus.state.command import decode
 from kingbus.state.relay_state import RelayState
 from kingbus.state.retention import compute_database_budget, limit_segment_size
-from kingbus.storage.directory import Identity
+from kingbus.storage.directory import NodeIdentity
 from kingbus.storage.files import Buffer, LocalFileSystem, write_all
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import REPOSITORY
 from tests.support.servers import MySQLServer
@@ -115,7 +115,9 @@ def _store(log: LogStore, database: StateStore, state: RelayState, cuts: Sequenc
             rows.append((index, BatchRow.FromString(encoded_row)))
         else:
             rows.append((index, _apply(state, entry)))
-    database.write(StateWrite(applied=index, term=term, batches=rows, checkpoint=state.to_record()))
+    database.write(
+        StateDatabaseWrite(applied=index, term=term, batches=rows, checkpoint=state.to_record())
+    )
 
 
 def _apply(state: RelayState, entry: Entry) -> BatchRow:
@@ -141,7 +143,7 @@ def _open(
     """With all entries committed and applied."""
     config, path = load(node.config_file), node.data_dir / "log"
     reserve = config.reserve_data_size
-    identity = Identity.decode((node.data_dir / "identity.json").read_bytes())
+    identity = NodeIdentity.decode((node.data_dir / "identity.json").read_bytes())
     with closing(LogStore.open_for_reading(path)) as old:
         entries = [] if in_place else _entries(old, 1)
         (hard_state, members), members_at = old.initial_state(), old.conf_index
@@ -164,7 +166,7 @@ def _open(
     _commit(log, entries, hard_state, last)
     database = StateStore.open(node.data_dir / "state", disk_bytes=compute_database_budget(reserve))
     stack.enter_context(closing(database))
-    relays = Relays.load(database=database, log=log, runner=_no_threads)
+    relays = RelayStateMachine.load(database=database, log=log, runner=_no_threads)
     relays.apply(AppliedBatch(entries=_entries(log, relays.applied_index + 1)))
     return log, database, relays.state
 

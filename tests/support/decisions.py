@@ -4,12 +4,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.decision import (
-    Context,
-    Decision,
-    Proof,
+    HistoryComparison,
+    RelaySourceState,
     ServerReport,
-    StoredState,
-    decide,
+    SourceDecision,
+    SourceDecisionContext,
+    decide_source_action,
 )
 
 
@@ -21,19 +21,23 @@ def as_source(
     own_id: int = 0,
     own_uuid: str = "",
     **settings: object,
-) -> Decision:
+) -> SourceDecision:
     """The decision on a server that an operator has stored, and whose transactions are the same.
 
     `executed` is what the relay has, None if it is empty; `known` is its last session.
     """
-    stored = StoredState(
+    stored = RelaySourceState(
         config=SourceConfig(addresses=[info.address], **{"flavor": info.flavor, **settings}),
         choice=SourceChoice(address=info.address, reason="named", is_new=True),
         source=known,
         executed=executed or GtidSet(),
-        needed=executed or GtidSet(),
+        required_gtids=executed or GtidSet(),
         is_empty=executed is None,
-        own_id=own_id,
-        own_uuid=own_uuid,
+        relay_server_id=own_id,
+        relay_server_uuid=own_uuid,
     )
-    return decide(stored, ServerReport(address=info.address, info=info, proof=Proof()), Context())
+    return decide_source_action(
+        stored,
+        ServerReport(address=info.address, info=info, proof=HistoryComparison()),
+        SourceDecisionContext(),
+    )

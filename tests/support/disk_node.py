@@ -15,11 +15,11 @@ import trio
 
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Entry, Snapshot
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.replicas.dump.shared_sender import SharedSender
-from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings
 from kingbus.storage.log import LogStore, LogWrite
@@ -60,8 +60,10 @@ class DiskNode(RelayNode):
         self.server_id = RELAY_ID
         self.cutter: Cutter | None = None
 
-    def load(self) -> Relays:
-        return Relays.load(database=self.rows, log=self.store, runner=in_thread, files=self.store)
+    def load(self) -> RelayStateMachine:
+        return RelayStateMachine.load(
+            database=self.rows, log=self.store, runner=in_thread, files=self.store
+        )
 
     def _open_log(self, directory: Path) -> LogStore:
         return LogStore.open(
@@ -184,7 +186,7 @@ class Attached(Replica):
 @asynccontextmanager
 async def dumping(
     directory: Path, *, at_rest: LogEncodingSettings = PLAIN_LOG_ENCODING
-) -> AsyncIterator[tuple[DiskNode, Dumper]]:
+) -> AsyncIterator[tuple[DiskNode, BinlogDumpRunner]]:
     """A node, and its dumps with a shared sender; what is done with them has 60 s."""
     node = DiskNode(directory, at_rest=at_rest)
     sender = SharedSender(node.relay)

@@ -10,13 +10,21 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from kingbus.daemon.tls.admin_tls import to_subject_alt_name
-from kingbus.security.authority import API, Authority, Identity
+from kingbus.security.authority import (
+    ADMIN_API_ROLE,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+)
 from kingbus.security.secrets import ClusterSecret
 
 EXPIRED = timedelta(days=-200)
 NOT_YET_VALID = timedelta(days=10)
-AUTHORITY = Authority.of(ClusterSecret.of(b"k" * 32))
-OTHER_AUTHORITY = Authority.of(ClusterSecret.of(b"o" * 32))
+AUTHORITY = ClusterCertificateAuthority.derive_from_cluster_key(
+    ClusterSecret.from_key_bytes(b"k" * 32)
+)
+OTHER_AUTHORITY = ClusterCertificateAuthority.derive_from_cluster_key(
+    ClusterSecret.from_key_bytes(b"o" * 32)
+)
 
 
 def issue(
@@ -24,12 +32,12 @@ def issue(
     *,
     names: Sequence[str] = ("localhost",),
     shift: timedelta = timedelta(),
-    authority: Authority = AUTHORITY,
+    authority: ClusterCertificateAuthority = AUTHORITY,
     name: str = "issued",
 ) -> tuple[Path, Path]:
     """Certificate and key; `shift` moves the time for which it is valid."""
     made = authority.issue(
-        Identity(cluster_id=1, member_id=2, role=API),
+        MemberCertificateIdentity(cluster_id=1, member_id=2, role=ADMIN_API_ROLE),
         datetime.now(UTC) + shift,
         hosts=[to_subject_alt_name(each) for each in names],
     )
@@ -47,14 +55,16 @@ def only_for_openssl(certificate: str) -> str:
     return ssl.DER_cert_to_PEM_cert(der)
 
 
-def authority_file(directory: Path, authority: Authority = AUTHORITY) -> Path:
+def authority_file(directory: Path, authority: ClusterCertificateAuthority = AUTHORITY) -> Path:
     """What a client verifies them with."""
     file = directory / "ca.pem"
     file.write_text(authority.certificate())
     return file
 
 
-def revocation_list(certificate: Path, *, authority: Authority = AUTHORITY, days: int = 7) -> str:
+def revocation_list(
+    certificate: Path, *, authority: ClusterCertificateAuthority = AUTHORITY, days: int = 7
+) -> str:
     """The authority's list (PEM) with this certificate on it."""
     now = datetime.now(UTC)
     revoked = (
@@ -75,7 +85,11 @@ def revocation_list(certificate: Path, *, authority: Authority = AUTHORITY, days
 
 
 def issue_to_client(
-    directory: Path, name: str = "app", *, authority: Authority = AUTHORITY, days: int = 1
+    directory: Path,
+    name: str = "app",
+    *,
+    authority: ClusterCertificateAuthority = AUTHORITY,
+    days: int = 1,
 ) -> Path:
     """A client's certificate with its key, in one file; it may have expired `-days` ago."""
     now, key = datetime.now(UTC), ec.generate_private_key(ec.SECP256R1())

@@ -4,14 +4,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.node.changes import taken, to_conf_change
-from kingbus.node.force_new_cluster import examine, perform
+from kingbus.node.changes import apply_conf_change_entry, to_conf_change
+from kingbus.node.force_new_cluster import convert_to_new_cluster, examine
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 LISTED = (("a", ("http://h:1",)), ("b", ("http://h:2",)), ("c", ("http://h:3",)))
@@ -44,7 +44,7 @@ class Machine:
         entries = [*member_entries(), Entry(1, 4), Entry(2, 5), Entry(2, 6), *more]
         with DataDirectory.open_or_create(path) as directory:
             directory.set_identity(
-                Identity(name="a", member_id=OWN.id, cluster_id=CLUSTER.cluster_id)
+                NodeIdentity(name="a", member_id=OWN.id, cluster_id=CLUSTER.cluster_id)
             )
             log = self.log(directory.identity)
             write = LogWrite(entries=entries, hard_state=HardState(2, OWN.id, commit))
@@ -52,7 +52,9 @@ class Machine:
             log.publish(write)
             log.close()
             database = StateStore.open(directory.state_path)
-            database.write(StateWrite(applied=applied, members=self.cluster.to_record()), sync=True)
+            database.write(
+                StateDatabaseWrite(applied=applied, members=self.cluster.to_record()), sync=True
+            )
             database.close()
 
     def log(self, identity):
@@ -103,7 +105,7 @@ class Machine:
             try:
                 log = self.log(survivor.identity)
                 log.__class__ = Log
-                perform(survivor, directory, database, log, cluster_id=cluster_id)
+                convert_to_new_cluster(survivor, directory, database, log, cluster_id=cluster_id)
             finally:
                 if log is not None:
                     log.abandon()
@@ -123,6 +125,6 @@ class Machine:
         log.close()
         for entry in entries:
             if entry.index > applied and entry.type is not EntryType.NORMAL:
-                _, cluster, refusal = taken(entry, cluster)
+                _, cluster, refusal = apply_conf_change_entry(entry, cluster)
                 assert refusal is None
         return identity, hard_state, [entry.term for entry in entries], cluster

@@ -7,7 +7,11 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb import FLAG_STANDALONE, build_artificial_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    MariadbGtidPosition,
+    make_domain_server_key,
+    split_domain_server_key,
+)
 from kingbus.crc import crc32
 from tests.support.events import BinlogFile, Stored, query
 
@@ -120,7 +124,7 @@ class MariaDBFile(BinlogFile):
         says only of a domain's own start that something before it was left out.
         """
         yield next(iter(self.sent_from(4)))
-        ends, skips, reached = Position.of(had).last, None, False
+        ends, skips, reached = MariadbGtidPosition.from_gtid_set(had).last, None, False
         for event in self.events:
             if event.gtid is not None:
                 domain, server = split_domain_server_key(event.gtid[0])
@@ -130,12 +134,16 @@ class MariaDBFile(BinlogFile):
             if event.transaction is None or event.transaction != skips:
                 yield event.event
             if event.ends and reached:
-                yield build_artificial_gtid_list(Position({}), event.end, server_id=1, crc=self.crc)
+                yield build_artificial_gtid_list(
+                    MariadbGtidPosition({}), event.end, server_id=1, crc=self.crc
+                )
 
     def begun_inside(self, position, had):
         """A dump by GTID that the source's index lets begin there, for who has `had`."""
         rotate, description = list(self.sent_from(position))[:2]
-        told = build_artificial_gtid_list(Position.of(had), position, server_id=1, crc=self.crc)
+        told = build_artificial_gtid_list(
+            MariadbGtidPosition.from_gtid_set(had), position, server_id=1, crc=self.crc
+        )
         return [rotate, description, told, *(e.event for e in self.events if e.start >= position)]
 
     def insert(self, number, *, domain=0, server=1, annotate=True):

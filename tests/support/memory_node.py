@@ -15,7 +15,7 @@ import trio
 
 from kingbus.membership.cluster import Cluster
 from kingbus.node.errors import NodeError
-from kingbus.node.machine import AppliedBatch, Log, Snapshots, StateMachine
+from kingbus.node.machine import AppliedBatch, Log, SnapshotStateMachine, StateMachine
 from kingbus.node.raft_driver import NodeSettings, RaftDriver, Removed
 from kingbus.pb import record_pb2
 from kingbus.raft.storage import MemoryStorage
@@ -112,15 +112,15 @@ class MemoryMachine:
         if batch.members:
             self.disk.members = batch.members[max(batch.members)]
 
-    def apply_steady(self, entry: Entry) -> bool:
+    def try_apply_on_fast_path(self, entry: Entry) -> bool:
         if entry.data:
             self.apply(AppliedBatch(entries=[entry]))
         return bool(entry.data)
 
-    def serve_steady(self) -> None:
+    def deliver_fast_path_batches(self) -> None:
         self.served = self.disk.applied_index
 
-    def flush(self) -> None:
+    def flush_deferred_writes(self) -> None:
         self.flushed = self.disk.applied_index
 
     def has_readers(self) -> bool:
@@ -151,7 +151,7 @@ class Stores(Protocol):
 
     log: Log
     machine: StateMachine
-    snapshots: Snapshots | None
+    snapshots: SnapshotStateMachine | None
     members: record_pb2.Members | None
 
     def close(self) -> None: ...
@@ -248,7 +248,9 @@ class LoopbackCluster:
     async def join(self, name: str, foreseen: Cluster) -> MemberProcess:
         """Start a member that was added, with an empty disk."""
         self.disks[name] = Disk()
-        return await self._run(name, foreseen.named(name).id, foreseen.emptied(), foreseen=foreseen)
+        return await self._run(
+            name, foreseen.named(name).id, foreseen.without_members(), foreseen=foreseen
+        )
 
     async def join_learner(self, name: str, leader: MemberProcess) -> MemberProcess:
         """Add a learner, and start it."""
@@ -269,7 +271,7 @@ class LoopbackCluster:
         stores = self._open_stores(name)
         if cluster is None:
             members = stores.members
-            cluster = Cluster.from_record(members) if members else self.first.emptied()
+            cluster = Cluster.from_record(members) if members else self.first.without_members()
         transport = Transport(
             member_id=member_id,
             cluster=foreseen or cluster,
@@ -278,7 +280,7 @@ class LoopbackCluster:
         )
         node = RaftDriver(
             member_id=member_id,
-            cluster=cluster.emptied() if bootstrap else cluster,
+            cluster=cluster.without_members() if bootstrap else cluster,
             log=stores.log,
             machine=stores.machine,
             snapshots=stores.snapshots,

@@ -6,7 +6,7 @@ from kingbus.archive.errors import ConflictError, StoreError
 class MemoryStore:
     """See `kingbus.archive.store.Store`. `calls_left`: then it is away, until that is changed."""
 
-    shown = "memory"
+    display_location = "memory"
 
     def __init__(self) -> None:
         self.objects: dict[str, bytes] = {}
@@ -53,7 +53,7 @@ class MemoryStore:
         self._call()
         self.objects.pop(key, None)
 
-    def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
+    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
         self._call()
         gone = [key for key in self.parts if key.startswith(prefix)]
         for key in gone:

@@ -22,7 +22,7 @@ def create_user(
         if cursor.execute("SELECT 1 FROM mysql.user WHERE user = %s", (name,)):
             return name
         cursor.execute("SELECT VERSION()")
-        dialect = Dialect.of_server(cursor.fetchall()[0][0])
+        dialect = Dialect.from_version_string(cursor.fetchall()[0][0])
         cursor.execute(f"SET sql_log_bin = {int(is_logged)}")
         cursor.execute("CREATE USER %s IDENTIFIED BY %s", (name, password))
         for privileges in format_grant_clauses(needs, dialect, tables):

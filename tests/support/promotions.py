@@ -81,8 +81,13 @@ class Estate:
         workload.make_tables(source)
         source.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
         source.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
-        create_user(source, PROMOTER, rights.ALWAYS + rights.SOMETIMES, is_logged=True)
-        dialect = Dialect.of_server(source.execute("SELECT VERSION()")[0][0])
+        create_user(
+            source,
+            PROMOTER,
+            rights.REQUIRED_PROMOTION_PRIVILEGES + rights.OPTIONAL_PROMOTION_PRIVILEGES,
+            is_logged=True,
+        )
+        dialect = Dialect.from_version_string(source.execute("SELECT VERSION()")[0][0])
         source.execute(
             f"GRANT {reserved_connection_privilege(dialect)} ON *.* TO {REPLICATION_USER}"
         )

@@ -58,8 +58,8 @@ class Pair(Estate):
         needs = (
             rights.REQUIRED_PRIVILEGES
             + rights.OPTIONAL_PRIVILEGES
-            + seeding.ALWAYS
-            + seeding.SOMETIMES
+            + seeding.REQUIRED_SEED_PRIVILEGES
+            + seeding.OPTIONAL_SEED_PRIVILEGES
         )
         create_user(self.source, REJOINER, needs, is_logged=True)
 

@@ -16,11 +16,11 @@ from kingbus.pb.record_pb2 import BatchRow, FileRow, Members, Span
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from kingbus.state.command import encode
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
     ROTATE,
@@ -52,16 +52,20 @@ class MemoryDatabase:
         self.reads = 0
         self.path = Path("state")
         self.others: dict[int, MemoryDatabase] = {}
-        self.deferred: list[StateWrite] = []
+        self.deferred: list[StateDatabaseWrite] = []
         """What a crash of the process loses."""
 
     def _of(self, channel: int) -> "MemoryDatabase":
         return self.others.setdefault(channel, MemoryDatabase()) if channel else self
 
-    def defer(self, channel: int, index: int, term: int, row: BatchRow) -> None:
-        write = StateWrite(applied=index, term=term, channel=channel, batches=[(index, row)])
+    def buffer_batch_row(self, channel: int, index: int, term: int, row: BatchRow) -> None:
+        write = StateDatabaseWrite(
+            applied=index, term=term, channel=channel, batches=[(index, row)]
+        )
         self.deferred.append(
-            StateWrite(applied=index, term=term, others=[write]) if channel else write
+            StateDatabaseWrite(applied=index, term=term, other_channel_writes=[write])
+            if channel
+            else write
         )
 
     def write_deferred(self) -> None:
@@ -69,9 +73,9 @@ class MemoryDatabase:
         for each in deferred:
             self.write(each)
 
-    def write(self, changes: StateWrite) -> None:
+    def write(self, changes: StateDatabaseWrite) -> None:
         self.write_deferred()
-        for part in changes.others:
+        for part in changes.other_channel_writes:
             self._of(part.channel)._put(part)
         self._put(changes)
         self.others.pop(changes.removed_channel, None)
@@ -79,7 +83,7 @@ class MemoryDatabase:
         assert changes.applied >= self.applied_index
         self.applied_index = changes.applied
 
-    def _put(self, changes: StateWrite) -> None:
+    def _put(self, changes: StateDatabaseWrite) -> None:
         for index in changes.deleted_batches:
             for kept in (self.rows, self.notes, self.layouts):
                 kept.pop(index, None)
@@ -176,7 +180,7 @@ class MemoryLog:
         parts = zip(indexes, lengths, places, strict=True)
         return b"".join(self.entries[at - 1].data[end - size : end] for at, size, end in parts)
 
-    def seal_note(self, data: bytes) -> bytes:
+    def encrypt_span_summary(self, data: bytes) -> bytes:
         return b"." + data
 
     def open_note(self, stored: bytes) -> bytes:
@@ -221,8 +225,8 @@ class RelayNode:
         self.received_time = 0
         self.caught_up_time = 0
 
-    def load(self) -> Relays:
-        return Relays.load(database=self.database, log=self.log, runner=run_inline)
+    def load(self) -> RelayStateMachine:
+        return RelayStateMachine.load(database=self.database, log=self.log, runner=run_inline)
 
     def restart(self) -> None:
         """The process dies; what its database and log have is there again."""

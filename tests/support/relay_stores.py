@@ -8,7 +8,7 @@ import trio
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import encode
 from kingbus.storage.directory import DataDirectory
@@ -98,7 +98,9 @@ class RelayStores:
         self.database = SteppedDatabase.open(directory / "state")
         self.finished = finish_interrupted_snapshot(self.directory, self.database, self.log)
         rebuild_database(self.directory, self.database, self.log)
-        self.machine = Relays.load(database=self.database, log=self.log, runner=run_in_thread)
+        self.machine = RelayStateMachine.load(
+            database=self.database, log=self.log, runner=run_in_thread
+        )
         self.relay = self.machine.default
         self.snapshots = RelaySnapshots(
             relays=self.machine,

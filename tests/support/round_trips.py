@@ -5,9 +5,9 @@ import struct
 from collections.abc import Iterator, Sequence
 
 from kingbus.binlog.event_types import ROW_EVENT_TYPES, EventType
-from kingbus.rows.definitions import definitions
-from kingbus.rows.exact_rows import ExactTable, RowImage, Rows
-from kingbus.rows.layout import COMPRESSED
+from kingbus.rows.definitions import fetch_column_definitions
+from kingbus.rows.exact_rows import EventRowImages, ExactTable, RowImage
+from kingbus.rows.layout import COMPRESSED_ROW_EVENT_TYPES
 from kingbus.rows.sessions import (
     SESSION_SETUP_STATEMENTS,
     SET_NON_STRICT_MODE_SQL,
@@ -53,14 +53,14 @@ class Trips:
                 events.append(head + file.read(int.from_bytes(head[9:13], "little") - 19)[:-4])
         return events
 
-    def decode(self, events: list[bytes]) -> tuple[ExactTable, list[Rows]]:
-        defined = definitions(
+    def decode(self, events: list[bytes]) -> tuple[ExactTable, list[EventRowImages]]:
+        defined = fetch_column_definitions(
             lambda sql, given: self.run(sql, *given), "exact", "t", is_mariadb=self.is_mariadb
         )
         described = next(memoryview(each) for each in events if each[4] == EventType.TABLE_MAP)
         table = ExactTable(decode_table_map(described, is_mariadb=self.is_mariadb), defined)
         return table, table.decode_all(
-            [e for e in events if e[4] in {*ROW_EVENT_TYPES, *COMPRESSED}]
+            [e for e in events if e[4] in {*ROW_EVENT_TYPES, *COMPRESSED_ROW_EVENT_TYPES}]
         )
 
     def there_and_back(self) -> tuple[ExactTable, list[RowImage]]:
@@ -89,9 +89,15 @@ class Trips:
         column = table.columns[1]
         for number, literal, _ in images:
             equal = {int(image[0]) for image in images if image[1] == literal}
-            same = f"{column.exact('v')} <=> {column.exact(literal)}"
+            same = (
+                f"{column.wrap_for_exact_comparison('v')} <=> "
+                f"{column.wrap_for_exact_comparison(literal)}"
+            )
             assert self._ids(same) == equal, same
-            joined = f"{column.exact('t.v')} <=> {column.exact('u.v')}"
+            joined = (
+                f"{column.wrap_for_exact_comparison('t.v')} <=> "
+                f"{column.wrap_for_exact_comparison('u.v')}"
+            )
             assert self._ids(f"u.id = {number} AND {joined}", "t, t u") == equal, (joined, literal)
 
     def _checksum(self) -> object:

@@ -17,7 +17,11 @@ from kingbus.admin.api.schema import time_text
 from kingbus.admin.common.operation import RawReply
 from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.status.examiner import HealthCheckResult
-from kingbus.admin.status.history import KEPT_SAMPLE_COUNT, SAMPLE_INTERVAL_SECONDS, Sample
+from kingbus.admin.status.history import (
+    KEPT_SAMPLE_COUNT,
+    SAMPLE_INTERVAL_SECONDS,
+    ThroughputAndLagSample,
+)
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.verdict import derive_cluster_verdict
 from tests.support.admin.fakes import Pair
@@ -27,7 +31,10 @@ DAY = 86400
 NO_PAST: Facts = {
     "lately": [],
     "failover_steps": [],
-    "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": [Sample()] * KEPT_SAMPLE_COUNT},
+    "history": {
+        "step_seconds": SAMPLE_INTERVAL_SECONDS,
+        "samples": [ThroughputAndLagSample()] * KEPT_SAMPLE_COUNT,
+    },
     "logs": {},
     "archived": None,
 }
@@ -64,7 +71,9 @@ class Teller(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Answers)
         html = Path(routes.__file__).with_name("index.html").read_bytes()
-        self.files = routes.files() | {"/": RawReply(content=html, media_type="text/html")}
+        self.files = routes.load_static_files() | {
+            "/": RawReply(content=html, media_type="text/html")
+        }
         self.url = f"http://127.0.0.1:{self.server_port}"
         self._told = b""
         self._changed = threading.Condition()
@@ -74,7 +83,9 @@ class Teller(ThreadingHTTPServer):
         now = time.time()
         findings = find_problems(facts, now)
         verdict = derive_cluster_verdict(facts["cluster"], findings)
-        shown = live.shown(HealthCheckResult(report=facts, findings=findings, verdict=verdict), now)
+        shown = live.build_status_page_data(
+            HealthCheckResult(report=facts, findings=findings, verdict=verdict), now
+        )
         viewer = {"version": __version__, "viewer": {"node": "n1", "role": "operate"}}
         with self._changed:
             self._told = json.dumps(shown | past | viewer).encode()
@@ -208,10 +219,10 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
     """Events and ten minutes of traffic, in which the slowest replica reached this lag."""
     now = time.time()
 
-    def sample(step: int) -> Sample:
+    def sample(step: int) -> ThroughputAndLagSample:
         batch = math.exp(-(((step - 62) / 7) ** 2))
         rate = 2.1e6 + 2e5 * math.sin(step / 5) + 1.5e5 * math.sin(step * step) + 4e6 * batch
-        return Sample(
+        return ThroughputAndLagSample(
             rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (KEPT_SAMPLE_COUNT - 56)
         )
 
@@ -243,7 +254,7 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
     ]
     summaries = events.route_summaries_by_action(Pair().n1.operations)
     return {
-        "lately": events.lately(audit, journal, summaries),
+        "lately": events.merge_recent_events(audit, journal, summaries),
         "failover_steps": [],
         "history": {
             "step_seconds": SAMPLE_INTERVAL_SECONDS,

@@ -59,7 +59,7 @@ class SoloNode:
     def lose(self) -> None:
         """All that waits is lost."""
         while self._waiting:
-            self._waiting.popleft()[1].settle(ProposalLostError("leadership was lost"))
+            self._waiting.popleft()[1].record_outcome(ProposalLostError("leadership was lost"))
 
     def notify(self) -> None:
         self.changed.set()
@@ -76,7 +76,7 @@ class SoloNode:
             raise NotLeaderError(0)
         return self._append(data, settled)
 
-    def propose_steady(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
+    def propose_on_fast_path(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
         if not self.leadership.is_ready or self._waiting:
             return None
         return self._append(data, settled)
@@ -96,7 +96,7 @@ class SoloNode:
         while self._waiting:
             data, proposal = self._waiting.popleft()
             self.held.commit(data)
-            proposal.settle()
+            proposal.record_outcome()
 
     async def read_index(self) -> int:
         self.reads += 1

@@ -10,14 +10,14 @@ from pathlib import Path
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry, EntryType
 from kingbus.state.command import encode
-from kingbus.storage.directory import Identity
+from kingbus.storage.directory import NodeIdentity
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.cluster import KingbusCluster, KingbusNode
 
 
 def append_command(data_dir: Path, command: Command) -> int:
     """Append to the log of a member that was killed while it led; the entry's index."""
-    identity = Identity.decode((data_dir / "identity.json").read_bytes())
+    identity = NodeIdentity.decode((data_dir / "identity.json").read_bytes())
     log = LogStore.open(
         data_dir / "log",
         segment_bytes=64 << 20,

@@ -15,7 +15,7 @@ import trio
 
 from kingbus.accounts.users import FailedLogins, new_user, user_from_stored_record
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
@@ -78,7 +78,7 @@ class WireRelay:
         self.node.command(Command(source_config=config))
         self.node.command(Command(receiver_session=session))
         assert self.node.relay.state.session, "the session was accepted"
-        self._stream = IngestStream(self.node.relay.state.resume_point())
+        self._stream = BinlogStreamParser(self.node.relay.state.resume_point())
         self._rest: Sequence[tuple[str, int, bytes]] = history.stream(first_file)
         self._at = 0
         self._sequence = 1
@@ -135,7 +135,7 @@ class WireRelay:
         self.server.failed_logins = FailedLogins()
         found = self.server.users.find(name, "127.0.0.1")
         if is_cached and found is not None:
-            self.server.users.remember(found, PASSWORD.encode())
+            self.server.users.cache_fast_auth_digest(found, PASSWORD.encode())
 
 
 @asynccontextmanager

@@ -137,7 +137,7 @@ class AdminClient(RouteMethods):
     def ask(
         self, method: str, path: str, body: object = None, *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
-        return self._data(self._request(method, path, body, seconds))
+        return self._extract_reply_data(self._request(method, path, body, seconds))
 
     def ask_without_token(self, path: str, *, seconds: float) -> Any:
         """Send a GET request to a public route without the token, for a node that is not trusted
@@ -148,12 +148,12 @@ class AdminClient(RouteMethods):
             request = self._client.build_request("GET", path, timeout=timeout)
             request.headers.pop("authorization", None)
             reply = self._client.send(request)
-        return self._data(reply)
+        return self._extract_reply_data(reply)
 
     def fetch(self, path: str, *, seconds: float = REPLY_SECONDS_MAX) -> bytes:
         reply = self._request("GET", path, None, seconds)
         if reply.status_code >= 400:
-            self._data(reply)
+            self._extract_reply_data(reply)
         return reply.content
 
     def ask_lines(
@@ -167,7 +167,7 @@ class AdminClient(RouteMethods):
         ):
             if reply.status_code >= 400:
                 reply.read()
-                self._data(reply)
+                self._extract_reply_data(reply)
             for line in reply.iter_lines():
                 last = self._parse_json_object(line)
                 if "message" not in last:
@@ -230,7 +230,7 @@ class AdminClient(RouteMethods):
         with self._translate_errors(method):
             return self._client.request(method, path, json=body, timeout=timeout)
 
-    def _data(self, reply: httpx.Response) -> Any:
+    def _extract_reply_data(self, reply: httpx.Response) -> Any:
         content = self._parse_json_object(reply.content, status=reply.status_code)
         if "message" not in content:
             raise self._not_kingbus_reply_error(reply.status_code)

@@ -13,7 +13,7 @@ class RouteMethods(BaseClient):
     """Each method is named after its route, and takes the timeout of the reply as `seconds`."""
 
     def get_archive(self, *, seconds: float = REPLY_SECONDS_MAX) -> api_types.ArchiveData | None:
-        """The archive as this node knows it; null where none is configured."""
+        """Show the status of the binlog archive, or null if none is configured."""
         return self.ask("GET", "/archive", seconds=seconds)
 
     def get_archive_files(
@@ -25,7 +25,7 @@ class RouteMethods(BaseClient):
     def post_archive_verify(
         self, *, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.ArchiveToVerifyData:
-        """Faults of the archive."""
+        """Check the binlog archive's catalogue for faults."""
         return self.ask("POST", "/archive/verify", seconds=seconds)
 
     def post_archive_verify_file(
@@ -53,7 +53,7 @@ class RouteMethods(BaseClient):
     def get_authority_certificates(
         self, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.ClientCertificateData]:
-        """The clients with certificates."""
+        """List the clients that have valid or revoked TLS certificates."""
         return self.ask("GET", "/authority/certificates", seconds=seconds)
 
     def post_authority_certificates(
@@ -87,7 +87,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> bytes:
-        """Bytes of a file of this node, as the source has them."""
+        """Download the raw bytes of a binlog file stored on this node."""
         return self.fetch(
             with_query(
                 "/binlog/content", {"channel": channel, "file": file, "from": from_, "limit": limit}
@@ -104,7 +104,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> list[api_types.EventData]:
-        """Events of a file of this node."""
+        """List the events of a binlog file stored on this node."""
         return self.ask(
             "GET",
             with_query(
@@ -170,7 +170,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> list[api_types.SeenReplicaData]:
-        """The replicas that a purge would cut off."""
+        """List the replicas that a purge would leave without binlog files they need."""
         return self.ask(
             "GET",
             with_query("/binlog/purge", {"channel": channel, "to": to, "before": before}),
@@ -202,7 +202,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> dict[str, Any]:
-        """Parts of a file in log or archive."""
+        """Read byte ranges of a stored or archived binlog file."""
         return self.ask_lines(
             with_query("/binlog/ranges", {"channel": channel, "file": file, "ranges": ranges}),
             take,
@@ -212,7 +212,7 @@ class RouteMethods(BaseClient):
     def get_binlog_server_newest(
         self, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.NewestData:
-        """Where the newest transaction begins."""
+        """Show the binlog position of the newest transaction."""
         return self.ask(
             "GET", with_query("/binlog/server/newest", {"channel": channel}), seconds=seconds
         )
@@ -220,7 +220,7 @@ class RouteMethods(BaseClient):
     def get_binlog_server_nodes(
         self, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.ReplicaSourcesData:
-        """The nodes that replicas can use."""
+        """List the nodes that replicas can connect to."""
         return self.ask(
             "GET", with_query("/binlog/server/nodes", {"channel": channel}), seconds=seconds
         )
@@ -246,7 +246,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Stop listening on this node."""
+        """Stop accepting replicas on this node."""
         return self.ask("PUT", "/binlog/server/stop", with_channel(body, channel), seconds=seconds)
 
     def get_binlog_since(
@@ -259,7 +259,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> dict[str, Any]:
-        """The transactions from a position on that may change some tables."""
+        """Stream the transactions after a position in the binlog that may change the given tables."""
         return self.ask_lines(
             with_query(
                 "/binlog/since",
@@ -272,7 +272,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_accept_gap(
         self, body: api_types.AcceptGap, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Continue without lost transactions."""
+        """Resume replication without transactions that the source has purged."""
         return self.ask(
             "PUT", "/binlog/syncer/accept-gap", with_channel(body, channel), seconds=seconds
         )
@@ -324,7 +324,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Change the stored source without starting."""
+        """Change the saved source settings without starting replication."""
         return self.ask(
             "PATCH", "/binlog/syncer/config", with_channel(body, channel), seconds=seconds
         )
@@ -344,7 +344,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> api_types.FailoverData:
-        """Pull from another source."""
+        """Pull from another source server (fail over)."""
         return self.ask(
             "PUT", "/binlog/syncer/failover", with_channel(body, channel), seconds=seconds
         )
@@ -352,7 +352,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_give_up(
         self, body: api_types.GiveUp, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Continue with a source that lacks stray transactions."""
+        """Accept a new source that lacks transactions which the relay has."""
         return self.ask(
             "PUT", "/binlog/syncer/give-up", with_channel(body, channel), seconds=seconds
         )
@@ -360,7 +360,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_guard(
         self, body: api_types.ExpectGuard, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Record whether a guard is to run, and the source's scheduled events."""
+        """Record whether a failover guard should be running, and the source's scheduled events."""
         return self.ask("PUT", "/binlog/syncer/guard", with_channel(body, channel), seconds=seconds)
 
     def post_binlog_syncer_guard_reasons(
@@ -370,7 +370,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """A guard's reasons for its choice of a candidate."""
+        """Report why a failover guard chose a candidate for promotion."""
         return self.ask(
             "POST", "/binlog/syncer/guard/reasons", with_channel(body, channel), seconds=seconds
         )
@@ -378,7 +378,7 @@ class RouteMethods(BaseClient):
     def post_binlog_syncer_guard_report(
         self, body: api_types.GuardReport, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.GuardViewData:
-        """A guard's report, and what it decides by."""
+        """Accept a failover guard's report and return the cluster state."""
         return self.ask(
             "POST", "/binlog/syncer/guard/report", with_channel(body, channel), seconds=seconds
         )
@@ -398,7 +398,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_left_out(
         self, body: api_types.LeftOut, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Note what the recovery of a server has left out."""
+        """Record the transactions that a point-in-time recovery skipped on a server."""
         return self.ask(
             "PUT", "/binlog/syncer/left-out", with_channel(body, channel), seconds=seconds
         )
@@ -406,7 +406,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_maintenance(
         self, body: api_types.Maintenance, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Keep guards from promoting or changing servers for a while."""
+        """Suspend automatic failover and repairs for a maintenance period."""
         return self.ask(
             "PUT", "/binlog/syncer/maintenance", with_channel(body, channel), seconds=seconds
         )
@@ -458,7 +458,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_reseeded(
         self, body: api_types.NameServer, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Declare that a suspect server has all rows."""
+        """Clear the mark that a database server may have lost rows."""
         return self.ask(
             "PUT", "/binlog/syncer/reseeded", with_channel(body, channel), seconds=seconds
         )
@@ -466,7 +466,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_rewound(
         self, body: api_types.Rewound, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Note in the journal that a server was rewound."""
+        """Record in the event journal that transactions were undone on a former source."""
         return self.ask(
             "PUT", "/binlog/syncer/rewound", with_channel(body, channel), seconds=seconds
         )
@@ -484,7 +484,7 @@ class RouteMethods(BaseClient):
     def get_binlog_syncer_status(
         self, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.SyncerStatusData:
-        """The receiver, from the leader."""
+        """Show the status of replication from the source."""
         return self.ask(
             "GET", with_query("/binlog/syncer/status", {"channel": channel}), seconds=seconds
         )
@@ -506,7 +506,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Record that the source may confirm commits which the relay lacks."""
+        """Record that the source may acknowledge commits that the relay has not received."""
         return self.ask(
             "PUT", "/binlog/syncer/unsafe", with_channel(body, channel), seconds=seconds
         )
@@ -518,13 +518,13 @@ class RouteMethods(BaseClient):
         return self.ask("DELETE", "/channels", body, seconds=seconds)
 
     def get_channels(self, *, seconds: float = REPLY_SECONDS_MAX) -> list[api_types.ChannelData]:
-        """The channels on this node."""
+        """List the replication channels on this node."""
         return self.ask("GET", "/channels", seconds=seconds)
 
     def post_channels(
         self, body: api_types.AddChannel, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.ChannelData]:
-        """Add a channel for another source."""
+        """Add a replication channel for an additional source server."""
         return self.ask("POST", "/channels", body, seconds=seconds)
 
     def put_channels_users(
@@ -536,17 +536,17 @@ class RouteMethods(BaseClient):
     def get_cluster(
         self, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.ClusterMemberData]:
-        """The members and who leads."""
+        """List the cluster's members, and show which is the leader."""
         return self.ask("GET", "/cluster", seconds=seconds)
 
     def post_cluster_ca_rotate(
         self, body: api_types.RotateAuthority | None = None, *, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.RotatedAuthorityData:
-        """Issue new certificates for the members."""
+        """Issue new TLS certificates for all cluster nodes."""
         return self.ask("POST", "/cluster/ca/rotate", body, seconds=seconds)
 
     def get_cluster_key(self, *, seconds: float = REPLY_SECONDS_MAX) -> api_types.ClusterKeyData:
-        """The id of the cluster key, and the members that a change of it waits for."""
+        """Show the cluster key's id, and the nodes that a key rotation is waiting for."""
         return self.ask("GET", "/cluster/key", seconds=seconds)
 
     def post_cluster_key_rotate(
@@ -580,7 +580,7 @@ class RouteMethods(BaseClient):
     def get_health(
         self, *, lag_seconds: str | None = None, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.HealthData:
-        """Whether this process works."""
+        """Check whether this node's process is healthy."""
         return self.ask("GET", with_query("/health", {"lag_seconds": lag_seconds}), seconds=seconds)
 
     def delete_instances(
@@ -602,7 +602,7 @@ class RouteMethods(BaseClient):
     def put_instances(
         self, body: api_types.EditInstance, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Record an instance, or change its entry."""
+        """Register a database server for failover, or change its record."""
         return self.ask("PUT", "/instances", with_channel(body, channel), seconds=seconds)
 
     def put_instances_approval(
@@ -612,7 +612,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Let guards log in at an address."""
+        """Allow failover guards to log in to a database server's address."""
         return self.ask("PUT", "/instances/approval", with_channel(body, channel), seconds=seconds)
 
     def put_instances_sighting(
@@ -622,7 +622,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> api_types.SightingData:
-        """Record a server's start, its flushing, and the settings that leave out rows."""
+        """Report a database server's start time, flush settings and replication filters."""
         return self.ask("PUT", "/instances/sighting", with_channel(body, channel), seconds=seconds)
 
     def put_instances_verification(
@@ -632,7 +632,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Record the result of a comparison of two servers' rows."""
+        """Record the result of comparing the rows of two database servers."""
         return self.ask(
             "PUT", "/instances/verification", with_channel(body, channel), seconds=seconds
         )
@@ -640,7 +640,7 @@ class RouteMethods(BaseClient):
     def post_join(
         self, body: api_types.NameToken, *, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.IntroductionData:
-        """The cluster's authority and members, for a node with a join token."""
+        """Give a joining node the cluster's CA certificate and peer URLs."""
         return self.ask("POST", "/join", body, seconds=seconds)
 
     def post_leader_transfer(
@@ -680,7 +680,7 @@ class RouteMethods(BaseClient):
     def post_members_replace(
         self, body: api_types.ReplaceMember, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.MemberData]:
-        """Replace a member by an empty node of its name, or a voter by another member."""
+        """Replace a cluster member with an empty node of the same name, or with another node."""
         return self.ask("POST", "/members/replace", body, seconds=seconds)
 
     def get_ready(
@@ -690,7 +690,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> api_types.HealthData:
-        """Whether replicas should be here."""
+        """Check whether this node is ready to serve replicas."""
         return self.ask(
             "GET",
             with_query("/ready", {"channel": channel, "lag_seconds": lag_seconds}),
@@ -714,7 +714,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> api_types.NewRecoveryData:
-        """Let a restored server replicate up to a chosen end."""
+        """Let a restored server replicate up to a chosen transaction or time."""
         return self.ask("POST", "/recoveries", with_channel(body, channel), seconds=seconds)
 
     def post_recovery_plan(
@@ -730,7 +730,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> str:
-        """Forget a replica that will not return."""
+        """Stop keeping binlog files for a replica that will not reconnect."""
         return self.ask("DELETE", "/replicas", with_channel(body, channel), seconds=seconds)
 
     def get_status(self, *, seconds: float = REPLY_SECONDS_MAX) -> api_types.NodeStatusData:
@@ -740,13 +740,13 @@ class RouteMethods(BaseClient):
     def post_storage_entries(
         self, body: api_types.ReadEntries, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.EntryData]:
-        """Entries of this node's log, to repair another."""
+        """Read Raft log entries from this node, to repair another node."""
         return self.ask("POST", "/storage/entries", body, seconds=seconds)
 
     def get_storage_hash(
         self, *, from_index: int, through_index: int, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.HashData:
-        """A hash over entries of this node's log."""
+        """Compute a hash of a range of this node's Raft log entries."""
         return self.ask(
             "GET",
             with_query("/storage/hash", {"from_index": from_index, "through_index": through_index}),
@@ -756,7 +756,7 @@ class RouteMethods(BaseClient):
     def get_storage_state(
         self, *, index: int, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.StateHashData:
-        """The hash of the relay state at an index."""
+        """Compute a hash of this node's replicated state at a Raft log index."""
         return self.ask("GET", with_query("/storage/state", {"index": index}), seconds=seconds)
 
     def delete_tokens(
@@ -784,7 +784,7 @@ class RouteMethods(BaseClient):
     def get_users(
         self, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.UserData]:
-        """Who may log in."""
+        """List the users that may log in."""
         return self.ask("GET", with_query("/users", {"channel": channel}), seconds=seconds)
 
     def post_users(
@@ -802,5 +802,5 @@ class RouteMethods(BaseClient):
     def get_users_source_logins(
         self, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.SourceLoginData]:
-        """Whether the source accepts the accounts of --queries-as."""
+        """Test whether the source accepts the users' --queries-as accounts."""
         return self.ask("GET", "/users/source-logins", seconds=seconds)

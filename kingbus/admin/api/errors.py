@@ -39,7 +39,7 @@ from kingbus.retention.replica_tracker import ReplicaStillAttachedError, Unknown
 from kingbus.search.ends import LogEndNotFoundError
 from kingbus.search.question import SearchOptionError
 from kingbus.search.times import TimeError
-from kingbus.security.secrets import KeyNotKeptError
+from kingbus.security.secrets import ClusterKeyWriteError
 
 
 class AdminError(KingbusError):
@@ -163,7 +163,7 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (SnapshotInstallingError, 503),
     (ChannelRemovedError, 404),
     (PlanError, 409),
-    (KeyNotKeptError, 503),
+    (ClusterKeyWriteError, 503),
 )
 
 

@@ -28,7 +28,7 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, Url, check_host
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_seconds, parse_time
-from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.inputs.values import (
     SOURCE_TLS_MODES,
     parse_choice,
@@ -42,8 +42,8 @@ from kingbus.search.question import transactions
 from kingbus.search.times import parse_time as parse_moment
 from kingbus.state.accounts import ANY_HOST, account_key
 from kingbus.state.backups import BACKUP_NAME_PATTERN
-from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS
-from kingbus.texts import UUID, regex_validator
+from kingbus.state.configuration import CHANNEL_NAME_IN_WORDS, CHANNEL_NAME_PATTERN
+from kingbus.texts import UUID, make_regex_validator
 
 # These are MySQL's limits. A user with a longer name or password could never log in.
 USER_CHARACTERS_MAX = 32
@@ -85,7 +85,7 @@ def _validate_host_port(value: object, info: ValidationInfo, *, listens: bool = 
         raise ValueError("must be host:port")  # noqa: TRY004 - pydantic collects ValueErrors
     try:
         port = DEFAULT_LISTENER_PORT if listens else SOURCE_PORT
-        address = Address.entered(value, port=port, listens=listens)
+        address = Address.parse_user_input(value, port=port, listens=listens)
         if value not in (info.context or ()):
             check_host(address.host)
     except ValueError as error:
@@ -294,7 +294,8 @@ class AddChannel(Body):
     """A request to add a channel for another source."""
 
     name: Annotated[
-        str, AfterValidator(regex_validator(CHANNEL_NAME.pattern, CHANNEL_NAME_IN_WORDS))
+        str,
+        AfterValidator(make_regex_validator(CHANNEL_NAME_PATTERN.pattern, CHANNEL_NAME_IN_WORDS)),
     ]
 
 
@@ -327,7 +328,7 @@ AccountHost = Annotated[
 UserName = Annotated[
     str,
     AfterValidator(
-        regex_validator(
+        make_regex_validator(
             _USER_NAME_PATTERN,
             f"1 to {USER_CHARACTERS_MAX} letters (a to z), digits and _ . @ -",
         )
@@ -340,7 +341,7 @@ def _parse_table_patterns(value: object) -> object:
     if isinstance(value, str):
         return list(TablePatterns.parse(value).texts)
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
-        return list(TablePatterns.of(value).texts)
+        return list(TablePatterns.from_patterns(value).texts)
     return value
 
 
@@ -359,7 +360,7 @@ class CaptureOptions(Body):
 
     @model_validator(mode="after")
     def _has_queries_password(self) -> Self:
-        if has_password(self.queries_as or "", None):
+        if name_contains_password(self.queries_as or "", None):
             raise ValueError(f"queries_as {PASSWORD_IN_NAME_MESSAGE}")
         if self.queries_as is not None and self.queries_password is None:
             raise ValueError("queries_as needs queries_password")
@@ -441,7 +442,7 @@ class SourceSettings(OfChannel):
     mysql_password: Annotated[str | None, Field(max_length=PASSWORD_CHARACTERS_MAX)] = None
     semi_sync: StrictBool = False
     syncer_id: Annotated[StrictInt, Field(ge=0, le=0xFFFFFFFF), _INTEGER_VALIDATOR] = 0
-    syncer_uuid: Annotated[str, AfterValidator(regex_validator(rf"|{UUID}", "a UUID"))] = ""
+    syncer_uuid: Annotated[str, AfterValidator(make_regex_validator(rf"|{UUID}", "a UUID"))] = ""
     start_from: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
     flavor: Literal["", "mysql", "mariadb"] = ""
     mode: Literal["", "gtid", "position"] = ""
@@ -454,7 +455,7 @@ class SourceSettings(OfChannel):
         # Reject a user name that looks like `USER:PASSWORD` only in a client's own request. With a
         # validation context, the name may come from the saved configuration, where the password is
         # kept separately.
-        if info.context is None and has_password(self.mysql_user, self.mysql_password):
+        if info.context is None and name_contains_password(self.mysql_user, self.mysql_password):
             raise ValueError(f"mysql_user {PASSWORD_IN_NAME_MESSAGE}")
         return self
 
@@ -1033,7 +1034,7 @@ class StartServer(OfChannel):
 
     @model_validator(mode="after")
     def _has_only_a_name(self) -> Self:
-        if has_password(self.user, self.password):
+        if name_contains_password(self.user, self.password):
             raise ValueError(f"user {PASSWORD_IN_NAME_MESSAGE}")
         return self
 

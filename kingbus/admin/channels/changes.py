@@ -12,16 +12,16 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.users.changes import UserRecords
+from kingbus.admin.users.changes import LeaderUserStore
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Channel as ChannelRecord
 from kingbus.pb.command_pb2 import Command, UserChanges
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.retention.purger import Purger
 from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.state.contents import copy_protobuf_message
@@ -51,10 +51,10 @@ class ChannelOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channels: Callable[[], Mapping[str, Channel]],
         purger: Purger,
-        users: UserRecords,
+        users: LeaderUserStore,
     ) -> None:
         self._node = node
         self._relays = relays
@@ -73,7 +73,7 @@ class ChannelOperations:
     def list_channels(self) -> list[replies.ChannelData]:
         """List the channels on this node, beginning with the default channel."""
         held = {name: each.relay.state for name, each in self._served().items()}
-        return views.channels(self._relays.state, held)
+        return views.describe_channels(self._relays.state, held)
 
     @LeaderRoute(
         "POST",
@@ -82,7 +82,7 @@ class ChannelOperations:
         summary="Add a replication channel for an additional source server",
         description="Every member must run a version that supports channels. An existing channel "
         "is left unchanged.",
-        reply_from=list_channels,
+        build_reply_method=list_channels,
     )
     async def add(self, request: schema.AddChannel) -> list[dict[str, Any]]:
         """Add a channel. An existing channel is not an error, because an earlier attempt may have
@@ -108,14 +108,14 @@ class ChannelOperations:
                     f"the replication channel {name} could not be added to the cluster",
                     hint="repeating is safe",
                 )
-        return self._channels()
+        return self._channel_list_as_json()
 
-    def _channels(self) -> list[dict[str, Any]]:
+    def _channel_list_as_json(self) -> list[dict[str, Any]]:
         """List the replication channels in the reply format that nodes of earlier versions expect.
 
         GTID sets are omitted, because they may be too long for a call between nodes.
         """
-        return [each.model_dump() for each in views.channels(self._relays.state, {})]
+        return [each.model_dump() for each in views.describe_channels(self._relays.state, {})]
 
     @LeaderRoute(
         "PUT",
@@ -162,8 +162,8 @@ class ChannelOperations:
         description="Removes the channel's source settings, binlog files, ports for replicas "
         "and bound users on all nodes. Refused while replicas are connected to the channel, "
         "unless `force` is true: then the replicas stop with an error.",
-        reply_from=list_channels,
-        repeat=RepeatedRequestRule(refused=404),
+        build_reply_method=list_channels,
+        retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove(self, request: schema.RemoveChannel) -> list[dict[str, Any]]:
         """Remove a channel with everything that belongs to it, on all members.
@@ -182,7 +182,7 @@ class ChannelOperations:
                 Command(channel_removal=ChannelRecord(number=number, name=name))
             )
             _log.info("channel removed", channel=name, number=number)
-        return self._channels()
+        return self._channel_list_as_json()
 
     async def _check_no_replicas(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.fetch_attached_replicas(

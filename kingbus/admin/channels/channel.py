@@ -30,7 +30,7 @@ class Channel(Protocol):
     @property
     def source(self) -> SourceOperations: ...
     @property
-    def reporter(self) -> SourceReporter: ...
+    def source_reporter(self) -> SourceReporter: ...
     @property
     def properties(self) -> ServedProperties: ...
     @property
@@ -39,13 +39,15 @@ class Channel(Protocol):
         cluster, if any.
         """
 
-    def events(
+    def list_binlog_events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Awaitable[Sequence[BinlogEventRow] | None]:
         """List events of a binlog file, or return None if this node does not store the file."""
         ...
 
-    def content(self, file: str, offset: int, size_max: int) -> Awaitable[FileChunk | None]:
+    def read_binlog_bytes(
+        self, file: str, offset: int, size_max: int
+    ) -> Awaitable[FileChunk | None]:
         """Read bytes of a binlog file, or return None if this node lacks the file. Raises
         KingbusError.
         """

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall
-from kingbus.admin.failover.guards import Guards
-from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.guards import FailoverGuardOperations
+from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.source.monitor.safety import known_loss
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 
 SOURCE_STATUS_PATH: Final = "/binlog/syncer/status"
 BODY_WITHOUT_GTID_SETS: Final = {"gtids": False}
@@ -22,16 +22,16 @@ be too long for a call between members.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LeaderStatus:
+class LeaderSourceStatusReporter:
     """Reports the replication status of one channel's source, which only the leader knows because
     only the leader connects to the source.
     """
 
     relay: ChannelLog
-    receiver: Receiver
+    receiver: BinlogReceiver
     identity: ClusterIdentity
-    guards: Guards
-    instances: Instances
+    guards: FailoverGuardOperations
+    instance_operations: DatabaseServerOperations
 
     @LeaderCall("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
@@ -41,22 +41,26 @@ class LeaderStatus:
         state, status = self.relay.state, self.receiver.status()
         with_sets = body != BODY_WITHOUT_GTID_SETS
         found = views.describe_receiver_status(state, status, self.identity, with_sets=with_sets)
-        found.keeps_instances = self.receiver.records.keeps_instances
+        found.keeps_instances = self.receiver.records.can_record_instances
         found.differing = sorted(self.receiver.records.differing())
-        found.keeps_promotions = self.receiver.records.keeps_promotions
-        found.known_loss = self.known_loss()
+        found.keeps_promotions = self.receiver.records.can_record_promotions
+        found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
-            found.failover = self.guards.readiness()
+            found.failover = self.guards.failover_readiness()
             # List the database servers' problems before the problems of automatic failover, because
             # an unhealthy replica may be the reason why no failover is possible.
-            found.problems += views.problems(list(self.instances.watch.problems()))
-            found.problems += views.problems(self.guards.problems(status.address, found.failover))
-            found.instances = self.instances.rows()
+            found.problems += views.describe_health_problems(
+                list(self.instance_operations.watch.problems())
+            )
+            found.problems += views.describe_health_problems(
+                self.guards.problems(status.address, found.failover)
+            )
+            found.instances = self.instance_operations.describe_database_servers()
         return found.model_dump()
 
-    def known_loss(self) -> str:
+    def commit_loss_reason(self) -> str:
         state = self.relay.state
         if state.choice is None or state.source_config is None or state.choice.is_new:
             return ""
-        unseen = self.receiver.unseen_seconds()
+        unseen = self.receiver.seconds_source_ran_unseen()
         return known_loss(state.choice, state.source_config, unseen_seconds=unseen)

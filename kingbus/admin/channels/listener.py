@@ -26,7 +26,7 @@ from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.connections import ReplicaStatus
 from kingbus.replicas.nodes.neighbours import ReplicaLocations
@@ -57,7 +57,7 @@ class ListenerControl:
         member_id: int,
         state: Callable[[], RelayState],
         store: Callable[[ServerConfig], Awaitable[None]],
-        runner: Runner,
+        runner: ThreadRunner,
         users: Callable[[], Mapping[str, User]],
         neighbours: ReplicaLocations | None = None,
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
@@ -143,7 +143,7 @@ class ListenerControl:
             self._pending = None
 
     @property
-    def is_leaving(self) -> bool:
+    def is_moving_replicas_away(self) -> bool:
         """Whether the listener is about to close, and is sending its replicas to other nodes."""
         channel, neighbours = self._state().channel, self._neighbours
         return neighbours is not None and neighbours.is_leaving(self._member_id, channel)
@@ -160,7 +160,7 @@ class ListenerControl:
             await self._neighbours.move_replicas_away([channel])
             await self._store_stopped_and_close()
         finally:
-            self._neighbours.stay(channel)
+            self._neighbours.cancel_leaving_announcement(channel)
 
     async def _store_stopped_and_close(self) -> None:
         async with self._lock:
@@ -172,7 +172,7 @@ class ListenerControl:
                 await self._store(config)
             await self._server.stop()
 
-    async def end(self) -> None:
+    async def close_for_shutdown(self) -> None:
         """Close the port for replicas because the node is shutting down.
 
         The Raft log still marks the port as started, so it reopens after a restart, but not in this
@@ -200,9 +200,9 @@ class ListenerControl:
             self._apply_users_of_config(stored)
             await self._server.start(Address.parse(stored.address))
 
-    async def open(self, address: Address, user: str, password: str) -> None:
+    async def open_port_at_startup(self, address: Address, user: str, password: str) -> None:
         """Open the port for replicas at startup, before its configuration is in the Raft log.
-        `settle` stores the configuration later.
+        `store_startup_config` stores the configuration later.
 
         Raises KingbusError if binding fails.
         """
@@ -216,9 +216,9 @@ class ListenerControl:
             self._pending = pending
             self._is_provisional = is_first
 
-    async def move(self, address: Address) -> None:
-        """Open the port for replicas at a new address, with the same users as before. `settle`
-        later writes the new address to the Raft log.
+    async def open_port_at_new_address(self, address: Address) -> None:
+        """Open the port for replicas at a new address, with the same users as before.
+        `store_startup_config` later writes the new address to the Raft log.
         """
         async with self._lock:
             pending = copy_protobuf_message(self.stored or ServerConfig())
@@ -247,7 +247,7 @@ class ListenerControl:
             await self._store(config)
             self._apply_users_of_config(config)
 
-    async def settle(self) -> None:
+    async def store_startup_config(self) -> None:
         """Write to the Raft log the address and users with which this node opened its port for
         replicas at startup, and then apply the stored configuration.
 
@@ -340,7 +340,7 @@ class ListenerControl:
         return next((each for each in users if each.name == name), None)
 
     @property
-    def own_users(self) -> Sequence[User]:
+    def node_local_users(self) -> Sequence[User]:
         """The accounts that `kingbus server start` created for this node's port for replicas, as
         opposed to the cluster-wide accounts.
         """
@@ -351,7 +351,7 @@ class ListenerControl:
         """Update the accounts that the binlog server accepts, from the users that the Raft log
         currently has.
         """
-        self._apply_merged_users(self.own_users)
+        self._apply_merged_users(self.node_local_users)
 
     def apply_users_if_changed(self) -> None:
         """Update the binlog server's accounts if the stored users have changed, so that a login
@@ -361,7 +361,7 @@ class ListenerControl:
         # While another task holds the lock to reconfigure the port, do not reload this node's local
         # users from the Raft log. That task may have installed new users which are not in the Raft
         # log yet.
-        present = own if self._lock.locked() else list(self.own_users)
+        present = own if self._lock.locked() else list(self.node_local_users)
         if users is not self._cluster_users() or present != own:
             self._apply_merged_users(present)
 

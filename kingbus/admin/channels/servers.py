@@ -17,8 +17,8 @@ from kingbus.admin.common import views
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
-    Call,
     ChannelName,
+    HttpRequestContext,
     LeaderCall,
     Route,
 )
@@ -30,7 +30,7 @@ from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig
 from kingbus.relay.newest import newest_transaction
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.accounts import ANY_HOST
 
 SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
@@ -39,7 +39,7 @@ SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 class ListenerConfigStore:
     """Writes to the Raft log the address and users of the port on which a node accepts replicas."""
 
-    def __init__(self, *, node: RaftDriver, relays: Relays, forward: Forward) -> None:
+    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine, forward: Forward) -> None:
         self._node = node
         self._relays = relays
         self._forward = forward
@@ -61,7 +61,7 @@ class ListenerConfigStore:
         return ""
 
 
-class ServerOperations:
+class ReplicaPortOperations:
     """The admin operations that open, close and show the port for replicas on the node that
     receives the request.
     """
@@ -72,7 +72,7 @@ class ServerOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channel: Callable[[str], Channel],
         users: UserOperations,
     ) -> None:
@@ -86,9 +86,9 @@ class ServerOperations:
         "/binlog/server/start",
         role=Role.OPERATE,
         summary="Listen for replicas on this node",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
-    async def start(self, request: schema.StartServer, call: Call) -> str:
+    async def start(self, request: schema.StartServer, call: HttpRequestContext) -> str:
         """Bind the listener's port on this node, and then replicate the configuration."""
         await self._check_listener_user_allowed(request, call.caller)
         check_no_listener_user_clash(self._relays.state.users.values(), request.user)
@@ -144,7 +144,7 @@ class ServerOperations:
         role=Role.OPERATE,
         summary="Stop accepting replicas on this node",
         body_is_optional=True,
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def stop(self, request: schema.OfChannel) -> str:
         """Close this node's port for replicas and end their binlog streams. The port stays closed
@@ -167,8 +167,8 @@ class ServerOperations:
         "/binlog/server/status",
         role=Role.READ,
         summary="This node's listener and its replicas",
-        failures=(404,),
-        is_large=True,
+        error_statuses=(404,),
+        has_large_reply=True,
     )
     async def status(self, channel: ChannelName = "") -> replies.ServerStatusData:
         of = self._channel(channel)
@@ -177,7 +177,9 @@ class ServerOperations:
             of.relay.state.servers.get(self._node.status().member_id),
             running=of.listener.is_running,
         )
-        replicas = await trio.to_thread.run_sync(views.replicas, of.listener.replicas())
+        replicas = await trio.to_thread.run_sync(
+            views.describe_connected_replicas, of.listener.replicas()
+        )
         return shown.model_copy(update={"slaves": replicas})
 
     @Route(
@@ -185,7 +187,7 @@ class ServerOperations:
         "/binlog/server/newest",
         role=Role.READ,
         summary="Show the binlog position of the newest transaction",
-        failures=(404,),
+        error_statuses=(404,),
     )
     async def newest(self, channel: ChannelName = "") -> replies.NewestData:
         """Return the binlog file and position of the newest transaction. `kingbus server check`
@@ -195,7 +197,7 @@ class ServerOperations:
         with contextlib.suppress(UnavailableError):
             await catch_up(self._node)
             is_current = True
-        with log.reading():
+        with log.guard_long_read():
             found = await newest_transaction(log)
         if found is not None:
             return replies.NewestData(
@@ -219,8 +221,8 @@ class ServerOperations:
         "/binlog/server/nodes",
         role=Role.READ,
         summary="List the nodes that replicas can connect to",
-        of_no_table=True,
-        failures=(404,),
+        reveals_no_table_data=True,
+        error_statuses=(404,),
     )
     def nodes(self, channel: ChannelName = "") -> replies.ReplicaSourcesData:
         """List the nodes that accept replicas, with the settings that a replica needs to fail over
@@ -232,7 +234,7 @@ class ServerOperations:
             flavor=properties.flavor,
             version=properties.version,
             by_position=properties.gtid_mode != "ON",
-            primary_ids=properties.primary_ids(),
+            primary_ids=properties.mariadb_primary_server_ids(),
             purged_gtid_set=properties.gtid_purged(),
             nodes=[
                 replies.SourceNodeData(

@@ -15,25 +15,25 @@ from kingbus.admin.api.errors import (
     ConflictError,
     SourceRefusedError,
 )
-from kingbus.admin.channels.leader_status import LeaderStatus
+from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
-from kingbus.admin.channels.source_gaps import SourceGaps
+from kingbus.admin.channels.source_gaps import GtidGapResolver
 from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
     AppliedState,
     LeaderCall,
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
 )
 from kingbus.admin.failover import filtered_replicas
-from kingbus.admin.failover.guards import Guards
-from kingbus.admin.failover.instance_watch import InstanceWatch
-from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.guards import FailoverGuardOperations
+from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
+from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.admin.failover.outages import OutageTracker
-from kingbus.admin.failover.probe import Answer
-from kingbus.admin.failover.promotion_evidence import PromotionEvidence
-from kingbus.admin.failover.promotions import Promotions
-from kingbus.admin.failover.reach import SourceReach
+from kingbus.admin.failover.probe import SourceProbeResult
+from kingbus.admin.failover.promotion_evidence import PromotionObservations
+from kingbus.admin.failover.promotions import PromotionOperations
+from kingbus.admin.failover.reach import SourceReachabilityMonitor
 from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
 from kingbus.admin.failover.stored_source import StoredSource
 from kingbus.admin.failover.suspects import SuspectServerOperations
@@ -47,10 +47,10 @@ from kingbus.health.source_effects import semi_sync_off_command
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
-from kingbus.recovery.left_out import unpacked
-from kingbus.relay.relays import Relays
+from kingbus.recovery.left_out import parse_compressed_gtid_text
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.servers.server_info import GTID, POSITION_MODE
+from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
 from kingbus.servers.session_plan import (
     connect_timeout_for_storage,
     flavor_mismatch_problem,
@@ -58,7 +58,7 @@ from kingbus.servers.session_plan import (
     source_config_problem,
 )
 from kingbus.source.monitor.group_role import encode_follow_option
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.source.status import ReceiverStatus
 from kingbus.state.contents import copy_protobuf_message
 
@@ -109,12 +109,12 @@ class SourceOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channel: int,
-        receiver: Receiver,
+        receiver: BinlogReceiver,
         identity: ClusterIdentity,
         keys: KeyDistribution,
-        ask_member: Callable[[int, str, float], Awaitable[Answer]],
+        ask_member: Callable[[int, str, float], Awaitable[SourceProbeResult]],
         begins_trial: bool = False,
     ) -> None:
         """Assemble the admin operations for the source server of one replication channel.
@@ -133,20 +133,22 @@ class SourceOperations:
             node=node, relays=relays, channel=channel, receiver=receiver, keys=keys
         )
         self._failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
-        self._gaps = SourceGaps(relay=log, receiver=receiver, propose=self.stored.propose)
-        self.reach = SourceReach(node=node, relay=log, receiver=receiver, ask_member=ask_member)
+        self._gaps = GtidGapResolver(relay=log, receiver=receiver, propose=self.stored.propose)
+        self.reach = SourceReachabilityMonitor(
+            node=node, relay=log, receiver=receiver, ask_member=ask_member
+        )
         self.suspects = SuspectServerOperations(relay=log, receiver=receiver, stored=self.stored)
-        self.watch = InstanceWatch(
+        self.watch = DatabaseServerMonitor(
             relay=log, receiver=receiver, identity=identity, suspects=self.suspects
         )
-        self.promotions = Promotions(
+        self.promotions = PromotionOperations(
             node=node,
             relay=log,
             receiver=receiver,
             reach=self.reach,
-            evidence=PromotionEvidence(relay=log, receiver=receiver, watch=self.watch),
+            evidence=PromotionObservations(relay=log, receiver=receiver, watch=self.watch),
         )
-        self.instances = Instances(
+        self.instances = DatabaseServerOperations(
             relay=log,
             records=receiver.records,
             stored=self.stored,
@@ -154,19 +156,19 @@ class SourceOperations:
             failover=self._failover,
         )
         self.outages = OutageTracker(lambda: bool(node.status().leader_id))
-        self.guards = Guards(
+        self.guards = FailoverGuardOperations(
             relay=log,
             instances=self.instances,
             records=receiver.records,
             reach=self.reach,
             outages=self.outages,
         )
-        self.status = LeaderStatus(
+        self.status = LeaderSourceStatusReporter(
             relay=log,
             receiver=receiver,
             identity=identity,
             guards=self.guards,
-            instances=self.instances,
+            instance_operations=self.instances,
         )
 
     def receiver_status(self) -> ReceiverStatus:
@@ -181,7 +183,7 @@ class SourceOperations:
         description="The leader tests the login to the source server within 10 s, and then "
         "starts replicating from it. An empty body uses the saved source settings.",
         body_is_optional=True,
-        failures=_SOURCE_ROUTE_ERROR_STATUSES,
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
     async def start(self, request: schema.StartSource) -> str:
@@ -337,13 +339,13 @@ class SourceOperations:
         "nothing changes.",
         body_is_optional=True,
         reply=replies.FailoverData,
-        failures=_SOURCE_ROUTE_ERROR_STATUSES,
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=("to",),
         hint_if_unknown=_failover_hint,
-        repeat=RepeatedRequestRule(
-            refused=409,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=409,
             is_done=_has_failed_over,
-            answer=lambda _applied, body: replies.FailoverData(
+            build_success_reply=lambda _applied, body: replies.FailoverData(
                 mysql_addr=body["to"], notes=[]
             ).model_dump(),
         ),
@@ -351,7 +353,10 @@ class SourceOperations:
     async def fail_over(self, request: schema.Failover) -> dict[str, Any]:
         async with self.stored.lock:
             address, notes = await self._failover.fail_over(
-                self.stored.config(), self.stored.password(), request, loss=self.status.known_loss()
+                self.stored.config(),
+                self.stored.password(),
+                request,
+                loss=self.status.commit_loss_reason(),
             )
         return replies.FailoverData(mysql_addr=address, notes=notes).model_dump()
 
@@ -363,10 +368,10 @@ class SourceOperations:
         description="`gtid_set` must be exactly the transactions that the source has purged "
         "and the relay lacks. Replicas that lack these transactions get an error instead of "
         "silently skipping them.",
-        failures=_SOURCE_ROUTE_ERROR_STATUSES,
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
-        repeat=RepeatedRequestRule(
-            refused=409,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=409,
             is_done=lambda applied, body: applied.channel.executed.contains(
                 GtidSet.parse(body["gtid_set"])
             ),
@@ -390,13 +395,15 @@ class SourceOperations:
         description="`gtid_set` must be exactly the transactions that the relay has and the "
         "new source lacks. Replicas that have applied these transactions keep them; other "
         "replicas never receive them.",
-        failures=_SOURCE_ROUTE_ERROR_STATUSES,
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
     async def give_up(self, request: schema.GiveUp) -> str:
         gtids = _parse_request_gtid_set(request.gtid_set)
         async with self.stored.lock:
-            await self._gaps.give_up(self.stored.config(), self.stored.password(), gtids)
+            await self._gaps.give_up_transactions(
+                self.stored.config(), self.stored.password(), gtids
+            )
         return ""
 
     @LeaderRoute(
@@ -411,7 +418,7 @@ class SourceOperations:
         gtids = _parse_request_gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
         async with self.stored.lock:
             if request.only:
-                await filtered_replicas.add(
+                await filtered_replicas.add_filtered_replica(
                     self._receiver.records,
                     self._channel_log.state.source_config or SourceConfig(),
                     request.server_uuid.lower(),
@@ -421,7 +428,9 @@ class SourceOperations:
                 )
                 if not gtids:
                     return ""
-            await self._gaps.note_left_out(self.stored.config(), request.server_uuid, gtids)
+            await self._gaps.record_skipped_transactions(
+                self.stored.config(), request.server_uuid, gtids
+            )
         return ""
 
     async def store_initial_source(self, config: SourceConfig, password: str) -> None:
@@ -449,7 +458,7 @@ class SourceOperations:
         return stored is None or bool(stored.trial and not stored.addresses)
 
     @property
-    def is_trial(self) -> bool:
+    def is_trial_restore(self) -> bool:
         """Whether this cluster was restored from the archive as a trial, while the original cluster
         may still replicate from the source. A trial must not take the original's place there.
         """
@@ -491,7 +500,7 @@ class SourceOperations:
         the source.
         """
         config, stored = copy_protobuf_message(config), self._channel_log.state.source_config
-        if self.is_trial:
+        if self.is_trial_restore:
             config.trial = (stored.trial if stored is not None else "") or str(uuid.uuid4())
             config.semi_sync = False
         return config
@@ -560,7 +569,7 @@ class SourceOperations:
         check_no_shared_source_account(self._relays.state.users.values(), self._channel, user)
         mode = request.mode or stored.mode or self._existing_replication_mode()
         start_from = request.start_from
-        if not start_from and mode == (stored.mode or GTID):
+        if not start_from and mode == (stored.mode or GTID_MODE):
             # Keep the stored `start_from` only if the replication mode is unchanged, because GTID
             # mode and position mode write it differently.
             start_from = stored.start_from
@@ -602,7 +611,7 @@ class SourceOperations:
         """
         state = self._channel_log.state
         begun = "" if state.is_empty or state.source is None else state.source.mode
-        return begun or GTID
+        return begun or GTID_MODE
 
     async def _check_source(self, config: SourceConfig, password: str) -> None:
         try:
@@ -617,7 +626,7 @@ class SourceOperations:
 
     async def _propose_source(self, config: SourceConfig, password: str) -> None:
         command = Command(source_config=self._apply_trial_restore_limits(config))
-        await self.stored.seal(command.source_config, password)
+        await self.stored.encrypt_password_into_config(command.source_config, password)
         await self.stored.propose(command)
         _log.info(
             "source stored",
@@ -629,7 +638,7 @@ class SourceOperations:
 
 def _parse_request_gtid_set(text: str) -> GtidSet:
     try:
-        return unpacked(text)
+        return parse_compressed_gtid_text(text)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"gtid_set must be a GTID set: {error}") from None
 

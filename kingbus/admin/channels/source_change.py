@@ -15,7 +15,7 @@ from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import sentence
 from kingbus.pb.command_pb2 import SourceConfig
 
-PORT = 3306
+DEFAULT_MYSQL_PORT = 3306
 """The MySQL port that is assumed for the source if none was ever configured."""
 
 
@@ -114,7 +114,7 @@ def _apply_sql_source_options(
 def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -> list[str]:
     if change.host is None and change.port is None:
         return list(before.addresses)
-    first = before.addresses[0] if before.addresses else f":{PORT}"
+    first = before.addresses[0] if before.addresses else f":{DEFAULT_MYSQL_PORT}"
     host, _, port = first.rpartition(":")
     if change.host is not None:
         host = f"[{change.host}]" if ":" in change.host else change.host

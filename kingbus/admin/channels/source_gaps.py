@@ -1,9 +1,9 @@
 """The operations with which an operator continues when the relay and the source have different
 transactions.
 
-`accept_gap` continues without transactions that only a source had. `give_up` continues without
-transactions that only the relay has. Each takes exactly the GTID set that an error named, and
-checks the server again before any change.
+`accept_gap` continues without transactions that only a source had. `give_up_transactions` continues
+without transactions that only the relay has. Each takes exactly the GTID set that an error named,
+and checks the server again before any change.
 """
 
 import contextlib
@@ -20,32 +20,36 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import POSITION_MODE, SourceInfo
 from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, SourceCheckError
-from kingbus.source.choice.decision import Context, can_do_without_gtids, find_missing_gtids
+from kingbus.source.choice.decision import (
+    SourceDecisionContext,
+    can_do_without_gtids,
+    find_missing_gtids,
+)
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.history import (
     HistoryDiffersError,
     decode_lost_gtids,
     only_lacks_transactions,
 )
-from kingbus.source.choice.inquiry import ExaminationResult, Login
+from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
 from kingbus.source.choice.proof import fingerprint_lost_transactions
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import (
-    copy_with_next_number,
+    copy_with_next_revision,
     decode_optional_gtid_set,
-    encoded,
-    left_out_at,
+    encode_optional_gtid_set,
+    get_gtids_skipped_by_recovery,
     record_restored_server,
 )
-from kingbus.state.command import GAP_KEEPS_FILES_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
 
 _log = get_logger("admin")
 
 _SKIPPED_GTID_RECORDS_BYTES_MAX: Final = 4 << 20
 
 
-class SourceGaps:
+class GtidGapResolver:
     """Carries out an operator's decision to continue replication although the relay lacks
     transactions that the source has purged, or the source lacks transactions that the relay has.
 
@@ -56,14 +60,14 @@ class SourceGaps:
         self,
         *,
         relay: ChannelLog,
-        receiver: Receiver,
+        receiver: BinlogReceiver,
         propose: Callable[[Command], Awaitable[None]],
     ) -> None:
         self._relay = relay
         self._receiver = receiver
         self._propose = propose
 
-    def _candidate_logins(self, stored: SourceConfig, password: str) -> list[Login]:
+    def _candidate_logins(self, stored: SourceConfig, password: str) -> list[SourceLoginParameters]:
         """List logins for the database servers that an operator's `source give-up` or `source
         accept-gap` may refer to.
 
@@ -74,7 +78,8 @@ class SourceGaps:
         found = {} if refused is None else {refused.address: refused}
         for address in (self._receiver.records.choice(stored).address, *stored.addresses):
             found.setdefault(
-                address, Login(config=stored, address=address, password=Secret(password))
+                address,
+                SourceLoginParameters(config=stored, address=address, password=Secret(password)),
             )
         return list(found.values())
 
@@ -86,7 +91,7 @@ class SourceGaps:
             await self._propose(Command(source_config=stored))
 
     def _require_source_records(self) -> SourceRecords:
-        if not self._receiver.records.is_logged:
+        if not self._receiver.records.can_record_source_choice:
             raise UnavailableError(
                 "this operation needs a later version of kingbus than at least one cluster node "
                 "runs",
@@ -94,7 +99,9 @@ class SourceGaps:
             )
         return self._receiver.records
 
-    async def note_left_out(self, stored: SourceConfig, server_uuid: str, gtids: GtidSet) -> None:
+    async def record_skipped_transactions(
+        self, stored: SourceConfig, server_uuid: str, gtids: GtidSet
+    ) -> None:
         """Record which transactions a point-in-time recovery skips on a server. If that server
         later becomes the source, the relay continues without these transactions.
         """
@@ -104,7 +111,7 @@ class SourceGaps:
                 f"the GTID set {unknown} is not in the log of the relay, so a recovery cannot "
                 "have skipped it"
             )
-        if left_out_at(records.choice(stored), server_uuid) != gtids:
+        if get_gtids_skipped_by_recovery(records.choice(stored), server_uuid) != gtids:
             choice = record_restored_server(records.choice(stored), server_uuid, gtids)
             # Drop the oldest records (at the end of the list) of transactions that recoveries
             # skipped, until the list fits its size limit. The limit exists because every snapshot
@@ -115,9 +122,11 @@ class SourceGaps:
                 and sum(len(each.left_out) for each in notes) > _SKIPPED_GTID_RECORDS_BYTES_MAX
             ):
                 del notes[-1]
-            await records.choose(choice)
+            await records.store_source_choice(choice)
 
-    async def give_up(self, stored: SourceConfig, password: str, gtids: GtidSet) -> None:
+    async def give_up_transactions(
+        self, stored: SourceConfig, password: str, gtids: GtidSet
+    ) -> None:
         """Carry out `kingbus source give-up`: allow a failover to a server that lacks exactly the
         transactions `gtids`, although the relay has them. Replicas that have already applied these
         transactions keep them.
@@ -140,30 +149,36 @@ class SourceGaps:
                 hint="switch to the server for which the gap was accepted: kingbus source "
                 "failover --to HOST:PORT",
             )
-        examined, info = await self._find_server_lacking(stored, password, gtids)
-        choice = copy_with_next_number(records.choice(stored))
+        examined, info = await self._find_server_missing_gtids(stored, password, gtids)
+        choice = copy_with_next_revision(records.choice(stored))
         # A server whose gtid_executed contains the GTIDs was restored with empty transactions in
         # their place. Record these transactions as skipped on that server.
         if info.gtid_executed.contains(gtids):
             before = records.choice(stored)
-            left_out = left_out_at(before, info.server_uuid).union(gtids)
+            left_out = get_gtids_skipped_by_recovery(before, info.server_uuid).union(gtids)
             choice = record_restored_server(before, info.server_uuid, left_out)
-            choice.accepted = encoded(decode_optional_gtid_set(choice.accepted).union(gtids))
+            choice.accepted = encode_optional_gtid_set(
+                decode_optional_gtid_set(choice.accepted).union(gtids)
+            )
         elif (examined.report.address, info.server_uuid.lower()) == (
             choice.address,
             choice.server_uuid,
         ):
-            choice.given_up = encoded(decode_optional_gtid_set(choice.given_up).union(gtids))
+            choice.given_up = encode_optional_gtid_set(
+                decode_optional_gtid_set(choice.given_up).union(gtids)
+            )
         else:
-            choice.giving_up = encoded(decode_optional_gtid_set(choice.giving_up).union(gtids))
+            choice.giving_up = encode_optional_gtid_set(
+                decode_optional_gtid_set(choice.giving_up).union(gtids)
+            )
         await records.settle(info.server_uuid)
-        await records.choose(choice)
+        await records.store_source_choice(choice)
         _log.warning("transactions were given up", gtids=str(gtids), source=info.address)
         await self._wake_waiting_receiver(stored)
 
-    async def _find_server_lacking(
+    async def _find_server_missing_gtids(
         self, stored: SourceConfig, password: str, gtids: GtidSet
-    ) -> tuple[ExaminationResult, SourceInfo]:
+    ) -> tuple[ServerExamination, SourceInfo]:
         """Find the failover candidate that lacks exactly the transactions `gtids` and could
         otherwise become the source. Raises ConflictError if there is no such server.
         """
@@ -174,8 +189,8 @@ class SourceGaps:
         )
         logins, found = self._candidate_logins(stored, password), {}
 
-        async def check(login: Login) -> None:
-            context = Context(is_failover=True)
+        async def check(login: SourceLoginParameters) -> None:
+            context = SourceDecisionContext(is_failover=True)
             found[login.address] = await self._receiver.inquiry.examine(
                 login, lambda: context, waits=False
             )
@@ -195,7 +210,7 @@ class SourceGaps:
                     f"what {info.address} lacks is {missing}, and not {gtids}",
                     hint=f"kingbus source give-up {missing}",
                 )
-            elif examined.report.is_attached:
+            elif examined.report.replicates_from_relay:
                 refusal = ConflictError(
                     f"these transactions need not be given up: the replica {info.address} is "
                     "getting them from the relay"
@@ -219,7 +234,7 @@ class SourceGaps:
         the loss is accepted.
         """
         source, differing = self._relay.state.source, self._relay.state.differing
-        differs = differing.against(source.source_uuid) if source is not None else None
+        differs = differing.get_divergence(source.source_uuid) if source is not None else None
         if differs is not None or running:
             return differs
         return next(
@@ -267,7 +282,7 @@ class SourceGaps:
         if self._relay.state.choice is not None:
             accepted.abandoned.extend(await fingerprint_lost_transactions(self._relay, lost))
         await self._propose(Command(accept_gap=accepted))
-        if self._relay.state.differing.against(differs.source_uuid) is not None:
+        if self._relay.state.differing.get_divergence(differs.source_uuid) is not None:
             settled = HistoryDiffers(source_uuid=differs.source_uuid, settled=True)
             await self._propose(Command(history_differs=settled))
         _log.warning("lost transactions were accepted", lost=str(lost), source=address)
@@ -322,7 +337,7 @@ class SourceGaps:
                 hint="repeat `kingbus source accept-gap` with exactly the missing GTID set, "
                 "or replicate from a server that still has these transactions",
             )
-        keeps = self._receiver.records.lowest_version() >= GAP_KEEPS_FILES_VERSION
+        keeps = self._receiver.records.lowest_version() >= MIN_VERSION_FOR_FILES_BEFORE_GAP
         await self._propose(
             Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps))
         )
@@ -334,9 +349,9 @@ class SourceGaps:
             await self._propose(Command(source_config=stored))
 
     def _gtids_purged_but_needed(self, info: SourceInfo) -> GtidSet:
-        state, needed = self._relay.state, self._receiver.inquiry.needed()
+        state, needed = self._relay.state, self._receiver.inquiry.required_gtids()
         return server_gtid_sets(info).find_purged_missing_gtids(
-            state.executed, state.before_start, needed
+            state.executed, state.mariadb_gtids_before_last_file, needed
         )
 
     async def _find_server_with_gap(
@@ -364,12 +379,12 @@ class SourceGaps:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
     async def _first_server_with_gap(
-        self, logins: list[Login], gtids: GtidSet
+        self, logins: list[SourceLoginParameters], gtids: GtidSet
     ) -> SourceInfo | None:
         """Return one of these servers that has purged exactly this GTID set, or None."""
         state, found = self._relay.state, list[SourceInfo]()
 
-        async def check(login: Login, password: Secret) -> None:
+        async def check(login: SourceLoginParameters, password: Secret) -> None:
             with contextlib.suppress(SourceCheckError):
                 info = await self._receiver.candidates.query_server_info(
                     login.config, password.reveal(), login.address
@@ -386,11 +401,11 @@ class SourceGaps:
         return found[0] if found else None
 
 
-def _gtids_missing_on_server(examined: ExaminationResult) -> GtidSet:
+def _gtids_missing_on_server(examined: ServerExamination) -> GtidSet:
     """Return the GTIDs that the relay has but that a failover candidate lacks, or has executed only
     as empty transactions.
     """
-    known, info, decision = examined.known, examined.report.info, examined.decision
+    known, info, decision = examined.relay_source_state, examined.report.info, examined.decision
     if decision.differs is not None:
         return (
             decode_lost_gtids(decision.differs)

@@ -23,7 +23,7 @@ from kingbus.state.relay_state import RelayState
 
 _log = get_logger("admin")
 
-PATH: Final = "/internal/source/report"
+SOURCE_GTID_REPORT_PATH: Final = "/internal/source/report"
 SOURCE_REPORT_SECONDS_MAX: Final = 16.0
 """The timeout for the leader's query of the source's GTIDs, including the wait for an earlier
 query. The node that asked the leader waits 20 s.
@@ -36,9 +36,9 @@ class Receiver(Protocol):
     """
 
     @property
-    def quiet_at(self) -> float | None: ...
+    def last_idle_heartbeat_time(self) -> float | None: ...
     @property
-    def skipped(self) -> tuple[str, int, int] | None: ...
+    def skipped_binlog_range(self) -> tuple[str, int, int] | None: ...
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
 
 
@@ -67,7 +67,7 @@ class SourceReporter:
         self._asked_at = float("-inf")
         self._info: SourceInfo | None = None
 
-    @LeaderCall("GET", PATH)
+    @LeaderCall("GET", SOURCE_GTID_REPORT_PATH)
     async def report(self) -> dict[str, Any]:
         """Query the source for the transactions that the relay has not received yet, and return the
         result as the fields of a `SourceReport`.
@@ -75,13 +75,13 @@ class SourceReporter:
         if not has_source(self._state()):
             return {"has_source": False}
         info = await self._get_source_info_since(trio.current_time())
-        quiet_at = self._receiver.quiet_at
+        quiet_at = self._receiver.last_idle_heartbeat_time
         report: dict[str, Any] = {
             "is_receiving": self._is_receiving(),
             "quiet_seconds": None if quiet_at is None else self._clock() - quiet_at,
         }
         state = self._state()
-        if (skipped := self._receiver.skipped) and state.files:
+        if (skipped := self._receiver.skipped_binlog_range) and state.files:
             newest = state.files[-1]
             if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
@@ -106,11 +106,11 @@ class SourceReporter:
             async with self._lock:
                 if self._asked_at < moment:
                     asked_at = trio.current_time()
-                    self._info, self._asked_at = await self._ask(), asked_at
+                    self._info, self._asked_at = await self._query_source_info(), asked_at
                 return self._info
         return None
 
-    async def _ask(self) -> SourceInfo | None:
+    async def _query_source_info(self) -> SourceInfo | None:
         state = self._state()
         stored, address = state.source_config, _source_address_and_uuid(state)[0]
         password = self._password_of(stored.user) if stored is not None else None
@@ -146,7 +146,7 @@ def has_source(state: RelayState) -> bool:
         return True
     if state.source_config is None or not state.source_config.addresses:
         return False
-    return state.differing.against(_source_address_and_uuid(state)[1]) is None
+    return state.differing.get_divergence(_source_address_and_uuid(state)[1]) is None
 
 
 async def request_source_report(
@@ -157,14 +157,18 @@ async def request_source_report(
     The report is empty if there is no leader, or if the leader runs an earlier version.
     """
     with contextlib.suppress(KingbusError):
-        report = await forward("GET", PATH, {"channel": channel} if channel else {})
+        report = await forward(
+            "GET", SOURCE_GTID_REPORT_PATH, {"channel": channel} if channel else {}
+        )
         coming = report.get("coming")
         return SourceReport(
             has_source=report.get("has_source", True),
-            coming=None if coming is None else GtidSet.decode(bytes.fromhex(coming)),
+            gtids_still_to_receive=None
+            if coming is None
+            else GtidSet.decode(bytes.fromhex(coming)),
             clock=report.get("clock"),
             primary_id=report.get("primary_id"),
-            primary_uuid=report.get("primary_uuid"),
+            writable_source_uuid=report.get("primary_uuid"),
             is_receiving=report.get("is_receiving", False),
             quiet_seconds=report.get("quiet_seconds"),
             skipped=tuple(report.get("skipped", ())),

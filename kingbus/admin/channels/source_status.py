@@ -71,8 +71,8 @@ class SourceStatus:
         role=Role.READ,
         summary="Show the status of replication from the source",
         reply=replies.SyncerStatusData,
-        failures=(404, 503),
-        is_large=True,
+        error_statuses=(404, 503),
+        has_large_reply=True,
     )
     async def status(self, channel: ChannelName = "") -> dict[str, Any]:
         """Return the status of replication from the source as the leader reports it, completed with
@@ -92,7 +92,7 @@ class SourceStatus:
         "HOST:PORT is the current source and accepts writes. A 503 with the header "
         "`Kingbus-Code: not-primary` means that it is not; a 503 without that header means "
         "that this node cannot tell.",
-        failures=(404, 503),
+        error_statuses=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
         """Succeed only if the server at `address` is the source and accepts writes.
@@ -103,7 +103,7 @@ class SourceStatus:
         promotions = self._channel(channel).source.promotions
         found: dict[str, str] = {"address": "", "closed": ""}
         with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX) as limit:
-            found["address"] = await promotions.chosen()
+            found["address"] = await promotions.read_current_source_address()
             # Contact the leader only if the load balancer asks about the current source. Most
             # checks are about replicas and can be answered locally, which saves the leader a
             # connection handshake for each.
@@ -135,7 +135,7 @@ class SourceStatus:
         "`send_password`. Nothing is changed, but the request is audited, unless it is a "
         "failover guard's routine check of a known server.",
         reply=list[replies.CandidateData],
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
         dials=("to",),
     )
     async def candidates(
@@ -180,7 +180,7 @@ class SourceStatus:
         description="With `compare`, the leader first logs in to each database server with "
         "the replication account and compares its transactions with the relay's.",
         reply=list[replies.InstanceData],
-        failures=(404, 503),
+        error_statuses=(404, 503),
     )
     async def instances(
         self, *, compare: bool = True, channel: ChannelName = ""
@@ -205,6 +205,6 @@ class SourceStatus:
 
 def _is_same_address(asked: str, chosen: str) -> bool:
     try:
-        return str(Address.entered(asked, port=SOURCE_PORT)).lower() == chosen.lower()
+        return str(Address.parse_user_input(asked, port=SOURCE_PORT)).lower() == chosen.lower()
     except ValueError:
         return False

@@ -31,15 +31,15 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.approvals import approved_addresses
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
-from kingbus.state.instances import instances_of
+from kingbus.state.instances import list_instances
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import escape_and_truncate
 
 AUDIT_LINES_PATH: Final = "/internal/audit"
-CONNECTING_CHANGE_STARTED: Final = "started; it connects to a server"
+REQUEST_STARTED_AUDIT_TEXT: Final = "started; it connects to a server"
 """The status text of the audit line that is written before an admin request makes a node connect to
 a database server. The request's result is not known yet at that time.
 """
@@ -54,18 +54,18 @@ REPEATS_PER_MINUTE_MAX: Final = 10
 """The most identical lines, or refusals of one caller, that are replicated per minute. Further
 lines are only written to the node's own log.
 """
-REFUSALS_SHARE: Final = 1 / 4
+DAILY_REFUSALS_FRACTION_MAX: Final = 1 / 4
 """The share of the audit log that one day's refusals may fill. With only a limit per minute,
 refusals could displace all changes within an hour.
 """
-REFUSALS_SHARE_PER_CALLER: Final = REFUSALS_SHARE / 2
+CALLER_REFUSALS_FRACTION_MAX: Final = DAILY_REFUSALS_FRACTION_MAX / 2
 """The share of the audit log that one caller's refusals may fill, so that they cannot crowd out
 others.
 """
 _SECONDS_PER_MINUTE: Final = 60.0
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
-_TEXT_CHARACTERS_MAX: Final = 200
-_LINE_CHARACTERS_MAX: Final = 500
+_AUDIT_VALUE_CHARACTERS_MAX: Final = 200
+_AUDIT_ACTION_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
 _REASON_CHARACTERS_MAX: Final = 4096
 """The maximum length of a refusal's reason in the node's own log."""
@@ -79,12 +79,12 @@ _WHITESPACE_PATTERN: Final = re.compile(r"\s")
 _log = get_logger("audit")
 
 
-class AuditRecords:
+class LeaderAuditLogAppender:
     """Runs on the leader, and appends the audit lines that all nodes send to the replicated audit
     log.
     """
 
-    def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
         self._lock = trio.Lock()
@@ -104,7 +104,7 @@ class AuditRecords:
         return ""
 
 
-class Audit:
+class AuditLogWriter:
     """Records who requested which change on this node, and sends these audit lines to the leader,
     which replicates them to all nodes.
 
@@ -136,7 +136,7 @@ class Audit:
         self._same: Counter[tuple[str, ...]] = Counter()
         self._minute = 0.0
 
-    async def note(
+    async def record_request(
         self,
         *,
         who: str,
@@ -159,10 +159,10 @@ class Audit:
         text = {
             "": "change",
             SELF_REMOVAL_AUDIT_TEXT: "change started",
-            CONNECTING_CHANGE_STARTED: "change started",
+            REQUEST_STARTED_AUDIT_TEXT: "change started",
         }.get(refusal, "change refused")
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
-        who = escape_and_truncate(who, _TEXT_CHARACTERS_MAX)
+        who = escape_and_truncate(who, _AUDIT_VALUE_CHARACTERS_MAX)
         is_refused = bool(refusal) and is_limited
         if not replicate or self._exceeds_limits(who, action, details, is_refused=is_refused):
             return
@@ -175,12 +175,12 @@ class Audit:
                 who=who,
                 address=escape_and_truncate(address),
                 node=self._node,
-                action=escape_and_truncate(action, _LINE_CHARACTERS_MAX),
+                action=escape_and_truncate(action, _AUDIT_ACTION_CHARACTERS_MAX),
                 details=details,
-                refusal=escape_and_truncate(refusal, _LINE_CHARACTERS_MAX),
+                refusal=escape_and_truncate(refusal, _AUDIT_ACTION_CHARACTERS_MAX),
             )
         )
-        await self.store()
+        await self.flush_queued_lines()
 
     def is_routine_guard_request(self, *, who: str, action: str, details: str) -> bool:
         """Return whether a request is only the routine check of a recorded database server by a
@@ -197,14 +197,14 @@ class Audit:
         if fields.get("accept_loss") != "true" or state is None or state.choice is None:
             return False
         address, choice, config = fields.get("to"), state.choice, state.source_config
-        if all(each.address != address for each in instances_of(choice, config)):
+        if all(each.address != address for each in list_instances(choice, config)):
             return False
         return address in approved_addresses(choice, config) or any(
             (line.who, line.action, line.details, line.refusal) == (who, action, details, "")
             for line in self._held()
         )
 
-    async def store(self) -> None:
+    async def flush_queued_lines(self) -> None:
         """Try to send the queued audit lines to the leader, and give up after a short timeout."""
         if self._ended.is_set():
             return
@@ -236,13 +236,13 @@ class Audit:
                 if self._waiting and self._waiting[0] is line:
                     self._waiting.popleft()
 
-    async def keep(self, stop: trio.Event) -> None:
+    async def retry_queued_lines_until_stopped(self, stop: trio.Event) -> None:
         """Retry the replication of queued lines regularly, until `stop` is set."""
         while not stop.is_set():
             with trio.move_on_after(AUDIT_RETRY_SECONDS):
                 await stop.wait()
             if self._waiting:
-                await self.store()
+                await self.flush_queued_lines()
 
     def _exceeds_limits(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
         now = self._clock()
@@ -267,8 +267,8 @@ class Audit:
         recent = [line for line in lines if line.refusal and line.time > since]
         own = [line for line in recent if line.who == who]
         return (
-            _fraction_of_audit_capacity(recent) >= REFUSALS_SHARE
-            or _fraction_of_audit_capacity(own) >= REFUSALS_SHARE_PER_CALLER
+            _fraction_of_audit_capacity(recent) >= DAILY_REFUSALS_FRACTION_MAX
+            or _fraction_of_audit_capacity(own) >= CALLER_REFUSALS_FRACTION_MAX
         )
 
     @Route(
@@ -343,9 +343,9 @@ def _redact_value(value: Any, users: Collection[str], key: str = "") -> Any:
             return [_redact_value(each, users, key) for each in value]
         case str():
             value = mask_password_in_name(value) if key in users else value
-            text = mask_url_passwords(value, _TEXT_CHARACTERS_MAX)
-            if len(value) <= _TEXT_CHARACTERS_MAX:
+            text = mask_url_passwords(value, _AUDIT_VALUE_CHARACTERS_MAX)
+            if len(value) <= _AUDIT_VALUE_CHARACTERS_MAX:
                 return text
-            return f"{text[:_TEXT_CHARACTERS_MAX]}... ({len(value)} characters)"
+            return f"{text[:_AUDIT_VALUE_CHARACTERS_MAX]}... ({len(value)} characters)"
         case _:
             return value

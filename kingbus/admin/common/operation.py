@@ -62,7 +62,7 @@ ChannelName = Annotated[
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Call:
+class HttpRequestContext:
     """An HTTP request: its sender, its method and path as `action`, and its unparsed body."""
 
     caller: Caller
@@ -87,26 +87,26 @@ class AppliedState:
     """
 
     cluster: Cluster
-    state: RelayState
+    cluster_wide_state: RelayState
     channel: RelayState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RepeatedRequestRule:
+class LostReplyRetryRule:
     """Says how to recognise success when a request is repeated because the leader's first reply was
     lost.
 
-    If the repeated request fails with the status `refused`, and `is_done` finds the requested
-    result in the applied state, then the first request succeeded. `answer` builds the reply in that
-    case.
+    If the repeated request fails with the status `already_done_http_status`, and `is_done` finds
+    the requested result in the applied state, then the first request succeeded.
+    `build_success_reply` builds the reply in that case.
     """
 
-    refused: int
+    already_done_http_status: int
     is_done: Callable[[AppliedState, Any], bool] = lambda _applied, _body: True
-    answer: Callable[[AppliedState, Any], Any] = lambda _applied, _body: ""
+    build_success_reply: Callable[[AppliedState, Any], Any] = lambda _applied, _body: ""
 
 
-def _raise_not_bound(*_arguments: object) -> Any:
+def _raise_not_implemented(*_arguments: object) -> Any:
     raise NotImplementedError
 
 
@@ -117,9 +117,9 @@ class Operation:
     method: str
     path: str
     _: KW_ONLY
-    perform: Callable[..., Any] = _raise_not_bound
+    handler_method: Callable[..., Any] = _raise_not_implemented
     """The method that this decorator was applied to, which performs the operation."""
-    subject: Callable[[str], object] = _raise_not_bound
+    get_handler_object: Callable[[str], object] = _raise_not_implemented
     """Returns the object that performs the operation, given a channel's name. `operations_of_class`
     sets this.
     """
@@ -140,7 +140,7 @@ class Operation:
     @property
     def body(self) -> type[BaseModel] | None:
         """The model of the request's body."""
-        request = method_parameters(self.perform).get("request")
+        request = method_parameters(self.handler_method).get("request")
         model: type[BaseModel] | None = None if request is None else request.annotation
         return model
 
@@ -164,7 +164,7 @@ class Route(Operation):
 
     An asynchronous iterator of sequences is sent as one list.
     """
-    failures: tuple[int, ...] = ()
+    error_statuses: tuple[int, ...] = ()
     """The HTTP statuses with which the route may fail, apart from those that every route can
     return.
     """
@@ -172,11 +172,11 @@ class Route(Operation):
     """Additions to the responses in `/openapi.json`, by status."""
     changes_nothing: bool = False
     """Set for a POST route that only reads."""
-    of_no_channel: bool = False
+    reveals_no_channel_data: bool = False
     """Set for a route that shows no channel's data, so that accounts bound to a channel may use
     it.
     """
-    of_no_table: bool = False
+    reveals_no_table_data: bool = False
     """Set for a route that cannot reveal a table or a statement, not even in an error message.
     Accounts that may see only some tables can use only such routes.
     """
@@ -185,21 +185,21 @@ class Route(Operation):
     the server's address, and is empty if only stored addresses are used. Such a request is audited
     even if it changes nothing.
     """
-    is_large: bool = False
+    has_large_reply: bool = False
     """Whether the reply may be so large that it must be encoded in a thread."""
-    ends_with_client: bool = False
+    cancel_on_disconnect: bool = False
     """Whether the work is cancelled when the client disconnects."""
 
     @property
     def query(self) -> list[inspect.Parameter]:
         """The method's parameters that are read from the query string."""
-        parameters = method_parameters(self.perform).values()
+        parameters = method_parameters(self.handler_method).values()
         return [each for each in parameters if each.name not in {"request", "call"}]
 
     @property
-    def replier(self) -> Callable[..., Any]:
+    def reply_method(self) -> Callable[..., Any]:
         """The method that returns the reply."""
-        return self.perform
+        return self.handler_method
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -210,7 +210,7 @@ class LeaderCall(Operation):
     """Whether the operation needs the leader to have a port for other nodes, which a standalone
     node lacks.
     """
-    repeat: RepeatedRequestRule | None = None
+    retry_rule: LostReplyRetryRule | None = None
     hint_if_unknown: Callable[[Any], str] = lambda _body: ""
     """A function that returns the hint to show if the leader's reply is lost and the outcome is
     unknown. A request for which it returns a hint is not repeated automatically.
@@ -219,22 +219,22 @@ class LeaderCall(Operation):
     @property
     def takes_channel(self) -> bool:
         """Whether the request's body may name a replication channel."""
-        return self.is_per_channel or "channel" in method_parameters(self.perform)
+        return self.is_per_channel or "channel" in method_parameters(self.handler_method)
 
 
 @dataclass(frozen=True, kw_only=True)
 class LeaderRoute(Route, LeaderCall):
     """A route of the HTTP API whose body is forwarded to the leader.
 
-    `prepare` and `reply_from` are methods of the same class, and run on the node that received the
-    request. They may take `request` and `call`. If the request to the leader is not just the
-    client's body, use a `Route` that forwards a `LeaderCall`.
+    `prepare_request_method` and `build_reply_method` are methods of the same class, and run on the
+    node that received the request. They may take `request` and `call`. If the request to the leader
+    is not just the client's body, use a `Route` that forwards a `LeaderCall`.
     """
 
-    failures: tuple[int, ...] = CHANGE_ERROR_STATUSES
-    prepare: Callable[..., Any] | None = None
+    error_statuses: tuple[int, ...] = CHANGE_ERROR_STATUSES
+    prepare_request_method: Callable[..., Any] | None = None
     """A method that turns the client's request into the request for the leader."""
-    reply_from: Callable[..., Any] | None = None
+    build_reply_method: Callable[..., Any] | None = None
     """A method that builds the reply for the client. It may also take the leader's `result`."""
 
     @property
@@ -245,11 +245,11 @@ class LeaderRoute(Route, LeaderCall):
         return []
 
     @property
-    def replier(self) -> Callable[..., Any]:
-        """The method whose result is sent to the HTTP client: `reply_from` if the route defines it,
-        and otherwise the handler that runs on the leader.
+    def reply_method(self) -> Callable[..., Any]:
+        """The method whose result is sent to the HTTP client: `build_reply_method` if the route
+        defines it, and otherwise the handler that runs on the leader.
         """
-        return self.reply_from or self.perform
+        return self.build_reply_method or self.handler_method
 
 
 def operations_of_class(
@@ -263,7 +263,11 @@ def operations_of_class(
         if record is not None:
             tag = record.tag or getattr(kind, "TAG", "")
             yield replace(
-                record, perform=method, subject=subject, is_per_channel=is_per_channel, tag=tag
+                record,
+                handler_method=method,
+                get_handler_object=subject,
+                is_per_channel=is_per_channel,
+                tag=tag,
             )
 
 
@@ -272,10 +276,10 @@ def operations_of_objects(*subjects: object) -> Iterator[Operation]:
     exist once per node, not once per channel.
     """
     for subject in subjects:
-        yield from operations_of_class(type(subject), _constant_subject_getter(subject))
+        yield from operations_of_class(type(subject), _same_object_for_all_channels(subject))
 
 
-def _constant_subject_getter(subject: object) -> Callable[[str], object]:
+def _same_object_for_all_channels(subject: object) -> Callable[[str], object]:
     return lambda _channel: subject
 
 

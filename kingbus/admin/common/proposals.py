@@ -22,7 +22,11 @@ async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> No
 
 def require_command_version(node: RaftDriver, cluster: RelayState, needed: int) -> None:
     """Raise UnavailableError unless every member understands this version of commands."""
-    late = [each.name for each in node.cluster if cluster.lowest_version([each.id]) < needed]
+    late = [
+        each.name
+        for each in node.cluster
+        if cluster.highest_common_format_version([each.id]) < needed
+    ]
     if late:
         raise UnavailableError(
             "the request was refused: this needs a later version of kingbus than "

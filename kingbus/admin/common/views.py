@@ -31,13 +31,15 @@ if TYPE_CHECKING:
     from kingbus.replicas.server.served_properties import ClusterIdentity
     from kingbus.retention.purger import SeenReplica
     from kingbus.security.reloaded_files import CertificateState
-    from kingbus.source.choice.fitness import Judgement
+    from kingbus.source.choice.fitness import PromotionAssessment
     from kingbus.source.status import ReceiverStatus
     from kingbus.sql.session import BinlogEventRow
     from kingbus.storage.at_rest import LogEncodingStatus
 
 
-def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.ChannelData]:
+def describe_channels(
+    state: RelayState, held: Mapping[str, RelayState]
+) -> list[replies.ChannelData]:
     """Describe all channels, beginning with the default channel.
 
     `held` maps channel names to their states. A channel that is missing there is shown as empty.
@@ -48,7 +50,9 @@ def channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.
     ]
 
 
-def backups(noted: Sequence[tuple[str, Backup]], purged: GtidSet) -> list[replies.BackupData]:
+def describe_backups(
+    noted: Sequence[tuple[str, Backup]], purged: GtidSet
+) -> list[replies.BackupData]:
     """Describe registered backups. `purged` is the GTID set that neither the log nor the archive
     has.
     """
@@ -63,7 +67,7 @@ def backups(noted: Sequence[tuple[str, Backup]], purged: GtidSet) -> list[replie
     ]
 
 
-def join_token(token: JoinToken, now: float) -> replies.TokenData:
+def describe_join_token(token: JoinToken, now: float) -> replies.TokenData:
     """Describe a join token as of the Unix time `now`."""
     state = "used" if token.used_by else "expired" if token.expires <= now else "open"
     return replies.TokenData(
@@ -88,11 +92,11 @@ def _describe_channel(name: str, number: int, state: RelayState) -> replies.Chan
         executed_gtid_set=str(state.executed),
         first_file=state.files[0].served_name if state.files else None,
         first_time=schema.time_text(state.files[0].first_time) if state.files else None,
-        first_is_complete=is_complete(state.files[0]) if state.files else None,
+        first_is_complete=is_binlog_file_complete(state.files[0]) if state.files else None,
     )
 
 
-def members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
+def describe_members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
     """Describe all members, sorted by name."""
     return [
         replies.MemberData(
@@ -117,7 +121,7 @@ def describe_members_with_status(
         replies.ClusterMemberData(
             **dict(member), is_leader=member.id == leader, is_up=member.id in up
         )
-        for member in members(cluster, state)
+        for member in describe_members(cluster, state)
     ]
 
 
@@ -135,7 +139,9 @@ def _member_version(member: Member, state: RelayState) -> str | None:
     return attributes.version or None if attributes is not None else None
 
 
-def problems(raised: Iterable[Problem], member: str = "") -> list[replies.ProblemData]:
+def describe_health_problems(
+    raised: Iterable[Problem], member: str = ""
+) -> list[replies.ProblemData]:
     """Convert health problems to their admin API models. A problem that names no affected server is
     attributed to the cluster node `member`.
     """
@@ -175,19 +181,19 @@ def describe_receiver_status(
         semi_sync=config.semi_sync if config is not None else False,
         syncer_id=identity.server_id,
         syncer_uuid=identity.server_uuid,
-        current_gtid=state.last_gtid,
+        current_gtid=state.last_complete_gtid,
         last_binlog_file=state.visible.served_name,
         last_file_position=state.visible.position,
         executed_gtid_set=str(state.executed) if with_sets else "",
         purged_gtid_set=str(state.purged) if with_sets else "",
         seconds_behind_source=receiver.seconds_behind_source,
         semi_sync_active=receiver.semi_sync_active,
-        acknowledged_file=receiver.acknowledged[0],
-        acknowledged_position=receiver.acknowledged[1],
+        acknowledged_file=receiver.acknowledged_position[0],
+        acknowledged_position=receiver.acknowledged_position[1],
         source_uuid=source.source_uuid if source is not None else None,
         source_version=source.source_version if source is not None else None,
         epoch=source.epoch if source is not None else None,
-        received_until=schema.time_text(receiver.received_until),
+        received_until=schema.time_text(receiver.received_until_source_time),
         error_code=receiver.error_code or None,
         tls=(config.tls.mode or "preferred") if config is not None else "",
         is_encrypted=receiver.is_encrypted,
@@ -199,7 +205,7 @@ def describe_receiver_status(
         # if the source keeps no files, and 0 if it keeps them forever.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
         follows=(group_role_to_follow(config, source) or None) if config is not None else None,
-        code=receiver.code or None,
+        code=receiver.decision_code or None,
         hint=receiver.hint,
         chosen_because=choice.reason or None,
         retired=[
@@ -212,16 +218,16 @@ def describe_receiver_status(
             )
             for each in choice.retired
         ],
-        given_up_gtid_set=str(state.given_up) if with_sets else "",
-        problems=problems(receiver.problems),
+        given_up_gtid_set=str(state.accepted_lost_gtids) if with_sets else "",
+        problems=describe_health_problems(receiver.problems),
         commits_are_safe=receiver.commits_are_safe,
         safety_is_stored=bool(safe_semi_sync_settings(choice)),
         source_semi_sync=dict(choice.semi_sync) or None,
-        promotion=promotion(choice.promotion) if choice.HasField("promotion") else None,
+        promotion=describe_promotion(choice.promotion) if choice.HasField("promotion") else None,
     )
 
 
-def promotion(record: Promotion) -> replies.PromotionData:
+def describe_promotion(record: Promotion) -> replies.PromotionData:
     """Convert the stored record of a replica's promotion to source into its admin API model."""
     return replies.PromotionData(
         id=record.id,
@@ -238,19 +244,19 @@ def promotion(record: Promotion) -> replies.PromotionData:
             )
             for each in record.fenced
         ],
-        schedule=schedule(record),
+        schedule=describe_scheduled_events(record),
     )
 
 
-def schedule(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
+def describe_scheduled_events(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
     """Describe a source's scheduled events, or return None if they are unknown."""
     if not holder.HasField("schedule"):
         return None
-    events = [
+    describe_binlog_events = [
         replies.ScheduledEventData(database=each.database, name=each.name)
         for each in holder.schedule.events
     ]
-    return replies.ScheduleData(is_on=holder.schedule.is_on, events=events)
+    return replies.ScheduleData(is_on=holder.schedule.is_on, events=describe_binlog_events)
 
 
 def describe_listener_status(
@@ -263,7 +269,7 @@ def describe_listener_status(
         addr=config.address if config is not None else "",
         user=users[0].name if users else "",
         slaves=[],
-        current_gtid=state.last_gtid,
+        current_gtid=state.last_complete_gtid,
         last_binlog_file=state.visible.served_name,
         last_file_position=state.visible.position,
         executed_gtid_set=str(state.executed),
@@ -277,15 +283,15 @@ must fit into a reply of 1 MiB.
 """
 
 
-def candidate(
-    found: "Judgement", *, stored: Sequence[str], following: str
+def describe_failover_candidate(
+    found: "PromotionAssessment", *, stored: Sequence[str], following: str
 ) -> replies.CandidateData:
     """Describe a candidate for the next source.
 
     `stored` lists the configured addresses, and `following` is the address that a failover would
     choose.
     """
-    sets = [str(found.missing_set), str(found.extra_set)]
+    sets = [str(found.missing_set), str(found.extra_gtids)]
     missing, extra = (
         text if len(text) <= _SHOWN_GTID_SET_CHARACTERS_MAX else None for text in sets
     )
@@ -303,12 +309,12 @@ def candidate(
         missing_gtid_set=missing,
         missing_transactions=found.missing,
         extra_gtid_set=extra,
-        extra_transactions=found.extra_set.count(),
+        extra_transactions=found.extra_gtids.count(),
         seconds_behind=found.seconds_behind,
     )
 
 
-def replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
+def describe_connected_replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
     """Describe the replicas attached to this node. Call this in a thread, because there may be
     thousands.
     """
@@ -343,15 +349,15 @@ def describe_known_replica(
     """Build the API reply for a replica that has connected to the cluster at some time, as of the
     Unix time `now`.
     """
-    seconds = replica.seconds_left
+    seconds = replica.seconds_until_file_purged
     return replies.SeenReplicaData(
-        uuid=replica.need.replica,
-        host=replica.need.host,
+        uuid=replica.retention_need.replica,
+        host=replica.retention_need.host,
         channel=channel,
-        last_seen=schema.time_text(now - replica.need.seen_seconds_ago),
-        is_cut_off=replica.is_cut_off,
-        refusal=replica.need.refusal or None,
-        bytes_until_cut_off=replica.bytes_left,
+        last_seen=schema.time_text(now - replica.retention_need.seen_seconds_ago),
+        is_cut_off=replica.needs_purged_file,
+        refusal=replica.retention_need.dump_refusal_reason or None,
+        bytes_until_cut_off=replica.bytes_until_file_purged,
         seconds_until_cut_off=None if seconds is None else round(seconds, 1),
     )
 
@@ -360,19 +366,19 @@ def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
     """Describe the archive as this node knows it."""
     status, end = archive.status(), describe_archive_end(archive)
     return replies.ArchiveData(
-        target=status.target,
-        serving=status.serving,
-        archiving=status.archiving,
+        target=status.store_location,
+        serving=status.serves_replicas,
+        archiving=status.is_uploading_node,
         files=status.files,
         files_behind=status.files_behind,
         files_missing=status.files_missing,
-        oldest=status.oldest or None,
-        newest=status.newest or None,
+        oldest=status.oldest_file_name or None,
+        newest=status.newest_file_name or None,
         last_success=schema.time_text(status.last_success),
         error=status.error,
-        errors=status.errors,
-        damaged=list(status.damaged),
-        unreadable=archive.unreadable or None,
+        errors=status.error_count,
+        damaged=list(status.damage_messages),
+        unreadable=archive.catalogue_read_error or None,
         recoverable_until=end["recoverable_until"],
         recoverable_gtid_set=end["recoverable_gtid_set"] or "",
     )
@@ -396,7 +402,7 @@ def describe_archived_file(
         name=file.row.served_name,
         size=file.row.end_position,
         epoch=file.row.epoch,
-        complete=is_complete(file.row),
+        complete=is_binlog_file_complete(file.row),
         first_index=file.row.first_index,
         previous_gtids=previous_gtids,
         gtids=gtids,
@@ -409,7 +415,7 @@ def describe_archived_file(
     )
 
 
-def is_complete(row: record_pb2.FileRow) -> bool:
+def is_binlog_file_complete(row: record_pb2.FileRow) -> bool:
     """Return whether a binlog file is stored from its beginning and without a gap."""
     return not (row.gaps or row.cut_position) and row.start_position <= FIRST_EVENT_POSITION
 
@@ -426,7 +432,7 @@ def describe_binlog_file(
         name=row.served_name,
         size=row.end_position,
         epoch=row.epoch,
-        complete=is_complete(row),
+        complete=is_binlog_file_complete(row),
         first_index=row.first_index,
         previous_gtids=previous_gtids,
         first_time=schema.time_text(row.first_time),
@@ -439,7 +445,7 @@ def describe_binlog_file(
     )
 
 
-def events(found: "Iterable[BinlogEventRow]") -> list[replies.EventData]:
+def describe_binlog_events(found: "Iterable[BinlogEventRow]") -> list[replies.EventData]:
     """Convert binlog events to their reply models."""
     return [
         replies.EventData(
@@ -486,7 +492,7 @@ def describe_node_status(
         version=version,
         cluster_id=schema.member_id_text(cluster_id),
         warnings=[each.text for each in raised],
-        problems=problems(raised, name),
+        problems=describe_health_problems(raised, name),
         copying=copying,
         catch_up=_describe_catch_up_progress(status.catch_up),
         at_rest=_describe_storage_encoding(at_rest) if at_rest is not None else None,
@@ -494,7 +500,7 @@ def describe_node_status(
         peer_tls=peer_tls,
         certificates=[
             replies.CertificateData(
-                use=each.use,
+                use=each.certificate_purpose,
                 file=each.file or None,
                 expires=schema.time_text(each.expires.timestamp()) if each.expires else None,
                 problem=each.problem or None,

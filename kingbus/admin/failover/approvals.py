@@ -19,7 +19,7 @@ CHANGE_APPROVALS_PATH: Final = "/internal/source/approvals"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ApprovalChange:
+class ApprovedAddressesChange:
     """The server addresses that a request approves for automatic failover, or removes from the
     approved list, if an administrator sends the request.
     """
@@ -29,7 +29,7 @@ class ApprovalChange:
     drop: Sequence[str] = ()
 
 
-def approval_change_for_request(request: object) -> ApprovalChange | None:
+def approval_change_for_request(request: object) -> ApprovedAddressesChange | None:
     """Return the database server addresses that an admin request would add to, or remove from, the
     list at which automatic failover may log in. Return None if the request does not affect that
     list.
@@ -56,13 +56,13 @@ def approval_change_for_request(request: object) -> ApprovalChange | None:
             drop = [address]
         case _:
             return None
-    return ApprovalChange(channel=request.channel, add=add, drop=drop)
+    return ApprovedAddressesChange(channel=request.channel, add=add, drop=drop)
 
 
 @asynccontextmanager
-async def update_approvals_around(
+async def with_address_approvals(
     forward: Callable[[str, str, object], Awaitable[Any]],
-    named: ApprovalChange | None,
+    named: ApprovedAddressesChange | None,
     *,
     is_admin: bool,
 ) -> AsyncIterator[None]:

@@ -10,7 +10,7 @@ from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
-from kingbus.state.command import TABLE_WILDCARDS_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_TABLE_WILDCARDS
 from kingbus.state.filtered_replicas import (
     FILTERED_REPLICAS_MAX,
     get_table_filter_user,
@@ -27,7 +27,7 @@ every snapshot of the cluster's state contains the whole list.
 _log = get_logger("admin")
 
 
-async def add(
+async def add_filtered_replica(
     records: SourceRecords,
     config: SourceConfig,
     key: str,
@@ -45,9 +45,10 @@ async def add(
     if get_table_filter_user(choice, key) and not tables:
         return
     is_too_new = (
-        has_wildcards_or_exclusions(tables) and records.lowest_version() < TABLE_WILDCARDS_VERSION
+        has_wildcards_or_exclusions(tables)
+        and records.lowest_version() < MIN_VERSION_FOR_TABLE_WILDCARDS
     )
-    if is_too_new or not records.is_logged:
+    if is_too_new or not records.can_record_source_choice:
         raise ConflictError(
             "a member is too old (its kingbus version) to record a replica that reads only some "
             "tables",
@@ -65,16 +66,16 @@ async def add(
             hint="if the oldest of these replicas no longer exists, remove its record: "
             f"kingbus source reseeded {oldest}",
         )
-    await _store(records, config, key, user, tables, since)
+    await _write_filtered_replica_record(records, config, key, user, tables, since)
     _log.info("a replica reads only some tables, and cannot become the source", replica=key)
 
 
 async def forget_filtered_replica(records: SourceRecords, config: SourceConfig, key: str) -> None:
     """Remove a server from the list of filtered replicas."""
-    await _store(records, config, key, "")
+    await _write_filtered_replica_record(records, config, key, "")
 
 
-async def _store(
+async def _write_filtered_replica_record(
     records: SourceRecords,
     config: SourceConfig,
     key: str,
@@ -91,7 +92,9 @@ async def _store(
             approved = choice.approved if choice.HasField("approved") else None
             choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
-            return await records.choose(record_filtered_replica(choice, key, user, tables, since))
+            return await records.store_source_choice(
+                record_filtered_replica(choice, key, user, tables, since)
+            )
         # Retry if another task, such as the one that replicates from the source, changed the same
         # `SourceChoice` record between our read and write.
         except ChoiceChangedError:

@@ -16,11 +16,11 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.admin.failover.instances import Instances
+from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.admin.failover.outages import OutageTracker
 from kingbus.admin.failover.promotion_record import MAINTENANCE_ON_TEXT, event_schedule_to_record
 from kingbus.admin.failover.promotions import check_promotions_supported
-from kingbus.admin.failover.reach import LOST_COMMITS_REASON, SourceReach
+from kingbus.admin.failover.reach import LOST_COMMITS_REASON, SourceReachabilityMonitor
 from kingbus.health.table import (
     AWAIT_COOL_DOWN_ADVICE,
     END_MAINTENANCE_COMMAND,
@@ -34,11 +34,11 @@ from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.safety import explain_no_automatic_failover, note_unsafe
-from kingbus.state.approvals import format_approve_command
+from kingbus.state.approvals import format_approve_address_command
 from kingbus.state.choice import primary_evidence
 from kingbus.state.instances import (
     ROLE_FORMER_SOURCE,
-    Instance,
+    DatabaseInstance,
     in_maintenance,
     list_sources_to_rejoin,
 )
@@ -48,7 +48,7 @@ from kingbus.state.promotion import (
     parse_cool_down,
 )
 
-GUARDS_MAX: Final = 32
+TRACKED_FAILOVER_GUARDS_MAX: Final = 32
 GUARD_REPORT_EXPIRY_SECONDS: Final = 5.0
 SOURCE_PROBE_WAIT_SECONDS: Final = 0.5
 """How long the reply to a guard (the automatic failover process) waits for the nodes to try logging
@@ -63,7 +63,7 @@ FormerSourceState: TypeAlias = Literal["down", "read-only", ""]
 """The current state of a former source: `down`, `read-only`, or empty if neither is certain."""
 
 
-class Guards:
+class FailoverGuardOperations:
     """Answers the guards (the automatic failover processes) of one channel, and keeps their latest
     reports in memory.
     """
@@ -75,8 +75,8 @@ class Guards:
         *,
         relay: ChannelLog,
         records: SourceRecords,
-        reach: SourceReach,
-        instances: Instances,
+        reach: SourceReachabilityMonitor,
+        instances: DatabaseServerOperations,
         outages: OutageTracker,
     ) -> None:
         self._outages = outages
@@ -98,7 +98,7 @@ class Guards:
         changes_nothing=True,
     )
     async def report(self, request: schema.GuardReport) -> dict[str, Any]:
-        self._reports = dict(list(self._recent_reports().items())[:GUARDS_MAX])
+        self._reports = dict(list(self._recent_reports().items())[:TRACKED_FAILOVER_GUARDS_MAX])
         self._reports[request.name] = trio.current_time(), request
         self._instances.watch.store_guard_observations(request.facts)
         if request.is_leaving:
@@ -113,9 +113,9 @@ class Guards:
         return replies.GuardViewData(
             source=choice.address,
             reach=reach.state,
-            reached_by=list(reach.reached_by),
+            reached_by=list(reach.members_reaching_source),
             obstacle=self._failover_obstacle(),
-            promotion=views.promotion(last) if last.id else None,
+            promotion=views.describe_promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
@@ -124,16 +124,16 @@ class Guards:
             # the servers in this list.
             awaiting_rejoin=[] if is_paused else list_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
-            schedule=views.schedule(choice),
+            schedule=views.describe_scheduled_events(choice),
             guards=sorted(self._recent_reports()),
-            instances=self._instances.rows(),
+            instances=self._instances.describe_database_servers(),
             semi_sync=self._reach.has_semi_sync and self._reach.is_replication_enabled,
             lost_commits=reach.lacks if reach.lacks == LOST_COMMITS_REASON else "",
-            keeps_instances=self._records.keeps_instances,
+            keeps_instances=self._records.can_record_instances,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
-            primary_evidence=primary_evidence(choice, self._relay.state.last_gtid),
+            primary_evidence=primary_evidence(choice, self._relay.state.last_complete_gtid),
             seconds_since_outage=self._outages.seconds_since_last_outage(),
-            approved=self._instances.watch.approved(),
+            approved=self._instances.watch.approved_guard_addresses(),
         ).model_dump()
 
     async def _wait_for_source_change(self) -> None:
@@ -167,7 +167,7 @@ class Guards:
                 choice.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
         check_promotions_supported(self._records)
-        await self._records.amend(change)
+        await self._records.update_source_choice(change)
         return ""
 
     @LeaderRoute(
@@ -186,10 +186,10 @@ class Guards:
             note_unsafe(choice, request.reason)
 
         check_promotions_supported(self._records)
-        await self._records.amend(change)
+        await self._records.update_source_choice(change)
         return ""
 
-    def readiness(self) -> replies.FailoverReadinessData:
+    def failover_readiness(self) -> replies.FailoverReadinessData:
         """Report whether automatic failover would replace the source if it died now, and with which
         candidate.
         """
@@ -222,8 +222,8 @@ class Guards:
             )
         elif found.obstacle == MAINTENANCE_ON_TEXT:
             action = END_MAINTENANCE_COMMAND
-        elif format_approve_command(address) in found.obstacle:
-            action = format_approve_command(address)
+        elif format_approve_address_command(address) in found.obstacle:
+            action = format_approve_address_command(address)
         elif ENABLE_SEMI_SYNC_COMMAND in found.obstacle:
             action = ENABLE_SEMI_SYNC_COMMAND
         elif self._failover_obstacle():
@@ -240,14 +240,18 @@ class Guards:
         text = f"a dead source would not be replaced: {found.obstacle}"
         yield Problem(code="failover-unready", subject=address, text=text, action=action)
 
-    def former_sources(self) -> dict[str, FormerSourceState]:
+    def former_source_states(self) -> dict[str, FormerSourceState]:
         """Return the state of each former source by address: down, read-only, or empty if neither
         is certain.
         """
-        entries = [each for each in self._records.instances() if each.role == ROLE_FORMER_SOURCE]
+        entries = [
+            each
+            for each in self._records.list_recorded_servers()
+            if each.role == ROLE_FORMER_SOURCE
+        ]
         return {each.address: self._former_source_state(each) for each in entries}
 
-    def _former_source_state(self, entry: Instance) -> FormerSourceState:
+    def _former_source_state(self, entry: DatabaseInstance) -> FormerSourceState:
         watch = self._instances.watch
         reports = [report.facts for _, report in self._recent_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
@@ -255,10 +259,10 @@ class Guards:
             # No failover guard could log in to this former source. Report it as down only if the
             # leader cannot reach it either, because the server may merely be refusing the guards'
             # account.
-            return "down" if watch.judged(entry).verdict == "unreachable" else ""
+            return "down" if watch.assess_promotability(entry).verdict == "unreachable" else ""
         # Report the former source as read-only only if a failover guard has seen it so. Otherwise
         # report no state, because a report that it is writable may date from before its crash.
-        facts = watch.facts(entry.address)
+        facts = watch.recent_guard_observation(entry.address)
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
@@ -278,7 +282,7 @@ class Guards:
             )
         if known_group_members(config, state.source):
             return "the source's replication group chooses its own primary"
-        if choice is None or not self._records.keeps_promotions:
+        if choice is None or not self._records.can_record_promotions:
             return (
                 "the relay has not replicated from a source yet, or a node's kingbus version is "
                 "too old for automatic failover"

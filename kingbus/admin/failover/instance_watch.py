@@ -20,30 +20,35 @@ from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import LOGIN_REFUSAL_CODES, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, login_timeout_seconds
-from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, find_missing_gtids
-from kingbus.source.choice.fitness import Flaw, Judgement, judge, list_recorded_obstacles
-from kingbus.source.choice.inquiry import Identity, Login
-from kingbus.source.receiver import Receiver
-from kingbus.state.approvals import approved_addresses, format_approve_command
+from kingbus.source.choice.codes import SourceDecisionCode
+from kingbus.source.choice.decision import SourceDecisionContext, find_missing_gtids
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    PromotionObstacleKind,
+    assess_promotion_fitness,
+    list_recorded_obstacles,
+)
+from kingbus.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
+from kingbus.source.receiver import BinlogReceiver
+from kingbus.state.approvals import approved_addresses, format_approve_address_command
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import (
     ROLE_FORMER_SOURCE,
     ROLE_REPLICA,
     ROLE_SEEDING,
     ROLE_SOURCE,
-    Instance,
+    DatabaseInstance,
     in_maintenance,
 )
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.suspects import find_server_record
 from kingbus.texts import (
     escape_and_truncate,
-    instance_add_command,
-    instance_verify_command,
+    format_instance_add_command,
+    format_instance_verify_command,
     quote_shell_word,
 )
 
@@ -65,54 +70,60 @@ REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
 DOWN_REPORT_DELAY_SECONDS: Final = 10.0
 """A server is reported as a problem once it has been unreachable or unfit for this long."""
-OLD_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
+FAILED_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
 """For this long after a failover, the failed source server is reported as down without a new check,
 unless it is seen to answer.
 """
 _TICK_SECONDS: Final = 1.0
-_FAILED_LOGIN_CODES: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
-_TEMPORARY_FLAWS: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
+_FAILED_LOGIN_CODES: Final = frozenset({SourceDecisionCode.UNREACHABLE, SourceDecisionCode.REFUSED})
+_TEMPORARY_PROMOTION_OBSTACLES: Final = frozenset(
+    {PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
+)
 """The temporary obstacles to a promotion, such as a lock during a nightly backup, for which a
 replica is not reported as unfit.
 """
 
 
 @dataclass(slots=True, kw_only=True)
-class _LastLogin:
+class _ServerPollState:
     """The outcome and timing of the leader's periodic logins to one database server. It is
     discarded when the server's UUID, role or start time, or the source settings, change.
     """
 
-    key: object
-    found: Judgement | None = None
-    at: float = -math.inf
-    silent_since: float = math.inf
-    unfit_since: float = math.inf
-    observed_at: float = -math.inf
-    is_asked: bool = False
+    cache_key: object
+    last_result: PromotionAssessment | None = None
+    last_poll_time: float = -math.inf
+    login_failing_since: float = math.inf
+    not_promotable_since: float = math.inf
+    settings_read_at: float = -math.inf
+    is_poll_running: bool = False
 
-    def note(self, found: Judgement) -> None:
-        self.found, self.at = found, trio.current_time()
-        self.silent_since = (
-            min(self.silent_since, self.at) if found.code in _FAILED_LOGIN_CODES else math.inf
+    def record_poll_result(self, found: PromotionAssessment) -> None:
+        self.last_result, self.last_poll_time = found, trio.current_time()
+        self.login_failing_since = (
+            min(self.login_failing_since, self.last_poll_time)
+            if found.code in _FAILED_LOGIN_CODES
+            else math.inf
         )
 
-    def is_older(self, seconds: float) -> bool:
-        is_refused = self.found is not None and self.found.code == Code.REFUSED
-        return trio.current_time() - self.at >= (
+    def is_poll_due(self, seconds: float) -> bool:
+        is_refused = (
+            self.last_result is not None and self.last_result.code == SourceDecisionCode.REFUSED
+        )
+        return trio.current_time() - self.last_poll_time >= (
             REFUSED_LOGIN_PAUSE_SECONDS if is_refused else seconds
         )
 
 
-class InstanceWatch:
+class DatabaseServerMonitor:
     """Monitors the recorded servers of one channel, and judges whether each could be promoted."""
 
     def __init__(
         self,
         *,
         relay: ChannelLog,
-        receiver: Receiver,
-        identity: Identity,
+        receiver: BinlogReceiver,
+        identity: RelayIdentityProvider,
         suspects: SuspectServerOperations,
     ) -> None:
         self._suspects = suspects
@@ -124,8 +135,8 @@ class InstanceWatch:
         self._relay = relay
         self._receiver = receiver
         self._identity = identity
-        self._facts: dict[str, tuple[float, Facts]] = {}
-        self._seen: dict[str, _LastLogin] = {}
+        self._facts: dict[str, tuple[float, DatabaseServerFacts]] = {}
+        self._seen: dict[str, _ServerPollState] = {}
         self._comparing = trio.Lock()
 
     def store_guard_observations(self, reported: Mapping[str, Mapping[str, Any] | None]) -> None:
@@ -134,14 +145,17 @@ class InstanceWatch:
 
         A guard that cannot reach a server does not erase another guard's report about that server.
         """
-        for entry in self._receiver.records.instances():
+        for entry in self._receiver.records.list_recorded_servers():
             if data := reported.get(entry.address):
                 # Ignore server facts that cannot be parsed, which a failover guard of a different
                 # kingbus version may send.
                 with contextlib.suppress(ValueError):
-                    self._facts[entry.address] = trio.current_time(), Facts.from_json(data)
+                    self._facts[entry.address] = (
+                        trio.current_time(),
+                        DatabaseServerFacts.from_json(data),
+                    )
 
-    def facts(self, address: str) -> Facts | None:
+    def recent_guard_observation(self, address: str) -> DatabaseServerFacts | None:
         at, facts = self._facts.get(address, (-math.inf, None))
         return facts if trio.current_time() - at < GUARD_REPORT_VALID_SECONDS else None
 
@@ -149,37 +163,41 @@ class InstanceWatch:
         """Return whether any replication channel on the database server at `address` is receiving
         and applying events, or None if no failover guard has recently reported on that server.
 
-        The server's promotion check (`Judgement`) cannot answer this, because it names only the
-        first problem found.
+        The server's promotion check (`PromotionAssessment`) cannot answer this, because it names
+        only the first problem found.
         """
-        facts = self.facts(address)
+        facts = self.recent_guard_observation(address)
         if facts is None:
             return None
         return any(each.applies and each.receives != "No" for each in facts.links)
 
-    def approved(self) -> list[str]:
+    def approved_guard_addresses(self) -> list[str]:
         """List the server addresses that an administrator has approved, so that guards (the
         automatic failover processes) may log in there.
         """
         config = self._relay.state.source_config or SourceConfig()
         return approved_addresses(self._receiver.records.choice(config), config)
 
-    def judged(
-        self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
-    ) -> Judgement:
+    def assess_promotability(
+        self,
+        entry: DatabaseInstance,
+        decision: PromotionAssessment | None = None,
+        *,
+        waived: Collection[PromotionObstacleKind] = (),
+    ) -> PromotionAssessment:
         """Decide whether a database server could be promoted to source, from the failover guards'
         latest report on it and a comparison of its transactions with the relay's.
 
         `decision` is the comparison to use, by default the leader's most recent one. Obstacles
         listed in `waived` are ignored.
         """
-        decision = decision or self._last_login_result_for(entry).found
-        facts = self.facts(entry.address)
+        decision = decision or self._last_login_result_for(entry).last_result
+        facts = self.recent_guard_observation(entry.address)
         if self._is_old_source_still_down(entry, decision):
-            return replace(decision or _lost_source_judgement(entry), address=entry.address)
+            return replace(decision or _assume_old_source_unreachable(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
-        return judge(
+        return assess_promotion_fitness(
             self._fill_in_server_identity(entry),
             facts,
             decision,
@@ -187,7 +205,9 @@ class InstanceWatch:
             waived=waived,
         )
 
-    def _is_old_source_still_down(self, entry: Instance, found: Judgement | None) -> bool:
+    def _is_old_source_still_down(
+        self, entry: DatabaseInstance, found: PromotionAssessment | None
+    ) -> bool:
         """Return whether the source that a failover replaced is still down. Such a server is
         reported as a problem at once, without waiting for `DOWN_REPORT_DELAY_SECONDS`.
 
@@ -198,7 +218,7 @@ class InstanceWatch:
         if entry.role != ROLE_FORMER_SOURCE:
             return False
         choice = self._relay.state.choice or SourceChoice()
-        is_recent = time.time() - choice.promotion.time < OLD_SOURCE_ASSUMED_DOWN_SECONDS
+        is_recent = time.time() - choice.promotion.time < FAILED_SOURCE_ASSUMED_DOWN_SECONDS
         is_just_lost = (
             entry.awaits_rejoin
             and not entry.held
@@ -207,10 +227,10 @@ class InstanceWatch:
         )
         if found is None:
             return is_just_lost and not self._has_answered_since(entry, choice.promotion.time)
-        has_no_facts = self.facts(entry.address) is None
-        return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
+        has_no_facts = self.recent_guard_observation(entry.address) is None
+        return found.code == SourceDecisionCode.UNREACHABLE and (is_just_lost or has_no_facts)
 
-    def _has_answered_since(self, entry: Instance, unix_time: float) -> bool:
+    def _has_answered_since(self, entry: DatabaseInstance, unix_time: float) -> bool:
         """Return whether a guard (the automatic failover process) has reported on the server so
         recently that the server must have answered after `unix_time`.
         """
@@ -221,14 +241,14 @@ class InstanceWatch:
             and time.time() - age > unix_time + GUARD_REPORT_VALID_SECONDS
         )
 
-    def _fill_in_server_identity(self, entry: Instance) -> Instance:
+    def _fill_in_server_identity(self, entry: DatabaseInstance) -> DatabaseInstance:
         """If a database server may have lost rows, return its record with the UUID of the server
         last seen at its address filled in. The commands that are suggested to the operator need
         that UUID.
         """
         choice = self._relay.state.choice or SourceChoice()
         record = find_server_record(choice, entry.identity, entry.address)
-        return replace(entry, identity=record.identity) if entry.doubt else entry
+        return replace(entry, identity=record.identity) if entry.data_risk_reason else entry
 
     def _relay_and_source_names(self) -> frozenset[str]:
         """Collect the addresses and UUIDs of the relay and of its current and former sources, to
@@ -250,24 +270,36 @@ class InstanceWatch:
         problem for each server whose rows may differ from the source's.
         """
         entries = [
-            self._fill_in_server_identity(each) for each in self._receiver.records.instances()
+            self._fill_in_server_identity(each)
+            for each in self._receiver.records.list_recorded_servers()
         ]
         yield from filter(None, (suspect_server_problem(each, entries) for each in entries))
         choice = self._relay.state.choice
-        is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
+        is_guarded, approved = (
+            choice is not None and choice.is_guarded,
+            self.approved_guard_addresses(),
+        )
         guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
         for entry in self._watched_instances():
-            seen, facts = self._last_login_result_for(entry), self.facts(entry.address)
-            found = seen.found or Judgement(verdict="unchecked")
-            is_down = facts is None and seen.at - seen.silent_since >= DOWN_REPORT_DELAY_SECONDS
-            if self._is_old_source_still_down(entry, seen.found):
+            seen, facts = (
+                self._last_login_result_for(entry),
+                self.recent_guard_observation(entry.address),
+            )
+            found = seen.last_result or PromotionAssessment(verdict="unchecked")
+            is_down = (
+                facts is None
+                and seen.last_poll_time - seen.login_failing_since >= DOWN_REPORT_DELAY_SECONDS
+            )
+            if self._is_old_source_still_down(entry, seen.last_result):
                 yield _build_server_down_problem(
-                    entry, seen.found or _lost_source_judgement(entry), guards_act=guards_act
+                    entry,
+                    seen.last_result or _assume_old_source_unreachable(entry),
+                    guards_act=guards_act,
                 )
             # Report a server that has been failing logins as down. The exception is a configured
             # address that has only ever refused the login, because the replication account may not
             # have been created there yet.
-            elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
+            elif is_down and (entry.identity or found.code == SourceDecisionCode.UNREACHABLE):
                 yield _build_server_down_problem(entry, found, guards_act=guards_act)
             # Warn that no administrator has approved this address for automatic failover, unless a
             # failover guard reports on the server anyway, as it does for an address given with
@@ -279,15 +311,18 @@ class InstanceWatch:
             if facts is not None and not any(list_recorded_obstacles(entry, identity)):
                 yield from self._unfit_problems(entry, seen)
 
-    def _unfit_problems(self, entry: Instance, seen: _LastLogin) -> Iterator[Problem]:
+    def _unfit_problems(self, entry: DatabaseInstance, seen: _ServerPollState) -> Iterator[Problem]:
         """Yield a health problem for a replica that has been unfit for promotion to source for some
         time. Without it, the operator would not notice as long as another replica keeps automatic
         failover ready.
         """
-        found, now = self.judged(entry, waived=_TEMPORARY_FLAWS), trio.current_time()
+        found, now = (
+            self.assess_promotability(entry, waived=_TEMPORARY_PROMOTION_OBSTACLES),
+            trio.current_time(),
+        )
         is_unfit = entry.role == ROLE_REPLICA and found.verdict == "unfit"
-        seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
-        if now - seen.unfit_since >= DOWN_REPORT_DELAY_SECONDS:
+        seen.not_promotable_since = min(seen.not_promotable_since, now) if is_unfit else math.inf
+        if now - seen.not_promotable_since >= DOWN_REPORT_DELAY_SECONDS:
             yield Problem(
                 code="instance-unfit",
                 subject=entry.address,
@@ -295,7 +330,7 @@ class InstanceWatch:
                 f"failed: {escape_and_truncate(found.reason, 500)}",
             )
 
-    async def compare(self) -> None:
+    async def compare_all_server_histories(self) -> None:
         """Compare the transactions of all recorded database servers with the relay's now.
         Concurrent requests share one comparison.
         """
@@ -303,28 +338,30 @@ class InstanceWatch:
         async with self._comparing, trio.open_nursery() as nursery:
             for entry in self._watched_instances():
                 seen = self._last_login_result_for(entry)
-                if seen.at <= began and seen.is_older(0):
-                    seen.observed_at = -math.inf
-                    nursery.start_soon(self._ask, entry.address, seen, True)
+                if seen.last_poll_time <= began and seen.is_poll_due(0):
+                    seen.settings_read_at = -math.inf
+                    nursery.start_soon(self._poll_database_server, entry.address, seen, True)
 
-    async def observe(self, addresses: Iterable[str]) -> None:
+    async def record_server_settings(self, addresses: Iterable[str]) -> None:
         """Log in to each of these servers now, and record its start time, flush settings and
         filters.
         """
         config = self._relay.state.source_config or SourceConfig()
         async with trio.open_nursery() as nursery:
             for address in addresses:
-                login = Login(config=config, address=address)
-                nursery.start_soon(self._suspects.observe, login, self._relay_and_source_names())
+                login = SourceLoginParameters(config=config, address=address)
+                nursery.start_soon(
+                    self._suspects.check_server_for_row_loss, login, self._relay_and_source_names()
+                )
 
-    def _source_to_observe(self) -> list[str]:
+    def _source_due_for_settings_check(self) -> list[str]:
         """Return the source's address in a list if its start time and settings should be read
         again, which is after a reconnect or a long interval. Otherwise return an empty list.
         """
         state, now = self._relay.state, trio.current_time()
         session, at = self._source_observed
         is_due = session != state.session or now - at >= SOURCE_OBSERVE_INTERVAL_SECONDS
-        if not (is_due and state.choice and self._receiver.link().is_running):
+        if not (is_due and state.choice and self._receiver.get_session_state().is_running):
             return []
         self._source_observed = state.session, now
         return [state.choice.address]
@@ -336,9 +373,13 @@ class InstanceWatch:
         async with trio.open_nursery() as nursery:
             while True:
                 await trio.sleep(_TICK_SECONDS)
-                self._facts = {at: each for at, each in self._facts.items() if self.facts(at)}
-                if due := self._source_to_observe():
-                    nursery.start_soon(self.observe, due)
+                self._facts = {
+                    at: each
+                    for at, each in self._facts.items()
+                    if self.recent_guard_observation(at)
+                }
+                if due := self._source_due_for_settings_check():
+                    nursery.start_soon(self.record_server_settings, due)
                 entries = self._watched_instances()
                 if not entries or (status := self._receiver.status()).status == "stopped":
                     if not self._comparing.locked():
@@ -353,60 +394,76 @@ class InstanceWatch:
                     continue
                 for address, seen in self._seen.items():
                     has_facts = address in self._facts
-                    is_fit = has_facts and seen.found is not None and seen.found.is_promotable
+                    is_fit = (
+                        has_facts
+                        and seen.last_result is not None
+                        and seen.last_result.is_promotable
+                    )
                     if (
-                        seen.is_older(
+                        seen.is_poll_due(
                             HISTORY_COMPARE_INTERVAL_SECONDS
                             if is_fit
                             else SERVER_POLL_INTERVAL_SECONDS
                         )
-                        and not seen.is_asked
+                        and not seen.is_poll_running
                     ):
-                        nursery.start_soon(self._ask, address, seen, has_facts)
+                        nursery.start_soon(self._poll_database_server, address, seen, has_facts)
 
-    def _watched_instances(self) -> list[Instance]:
+    def _watched_instances(self) -> list[DatabaseInstance]:
         return [
             each
-            for each in self._receiver.records.instances()
+            for each in self._receiver.records.list_recorded_servers()
             if each.role not in {ROLE_SOURCE, ROLE_SEEDING}
         ]
 
-    def _last_login_result_for(self, entry: Instance) -> _LastLogin:
+    def _last_login_result_for(self, entry: DatabaseInstance) -> _ServerPollState:
         key = entry.identity, entry.role, entry.started, self._relay.state.source_config
-        if entry.address not in self._seen or self._seen[entry.address].key != key:
-            self._seen[entry.address] = _LastLogin(key=key)
+        if entry.address not in self._seen or self._seen[entry.address].cache_key != key:
+            self._seen[entry.address] = _ServerPollState(cache_key=key)
         return self._seen[entry.address]
 
-    async def _ask(self, address: str, seen: _LastLogin, compares: bool) -> None:
-        login = Login(config=self._relay.state.source_config or SourceConfig(), address=address)
-        seen.is_asked = True
+    async def _poll_database_server(
+        self, address: str, seen: _ServerPollState, compares: bool
+    ) -> None:
+        login = SourceLoginParameters(
+            config=self._relay.state.source_config or SourceConfig(), address=address
+        )
+        seen.is_poll_running = True
         try:
             if compares and login.config.mode != POSITION_MODE:
-                context = Context(is_failover=True, is_operator=True)
+                context = SourceDecisionContext(is_failover=True, is_operator=True)
                 # If comparing the server's transactions with the relay's fails, for example because
                 # the relay's own log cannot be read, keep the previous result until the next poll.
                 with contextlib.suppress(KingbusError):
-                    seen.note((await self._receiver.candidates.compare([login], context))[0])
+                    seen.record_poll_result(
+                        (
+                            await self._receiver.candidates.rank_failover_candidates(
+                                [login], context
+                            )
+                        )[0]
+                    )
             else:
-                seen.note(await self._identify_server(login))
-            has_answered = seen.found is not None and bool(seen.found.version)
+                seen.record_poll_result(await self._identify_server(login))
+            has_answered = seen.last_result is not None and bool(seen.last_result.version)
             if (
                 has_answered
-                and trio.current_time() - seen.observed_at >= REPLICA_OBSERVE_INTERVAL_SECONDS
+                and trio.current_time() - seen.settings_read_at >= REPLICA_OBSERVE_INTERVAL_SECONDS
             ):
-                seen.observed_at = trio.current_time()
-                await self._suspects.observe(login, self._relay_and_source_names())
+                seen.settings_read_at = trio.current_time()
+                await self._suspects.check_server_for_row_loss(
+                    login, self._relay_and_source_names()
+                )
         finally:
-            seen.is_asked = False
+            seen.is_poll_running = False
 
-    async def _identify_server(self, login: Login) -> Judgement:
+    async def _identify_server(self, login: SourceLoginParameters) -> PromotionAssessment:
         """Find out which server answers at an address, without comparing histories."""
         inquiry, address = self._receiver.inquiry, login.address
         info, failure = None, None
         if address in login.config.addresses and (poll := self._receiver.last_poll(address)):
-            known, info, failure = poll.known, poll.report.info, poll.report.failure
+            known, info, failure = poll.relay_source_state, poll.report.info, poll.report.failure
         else:
-            known = inquiry.known(login)
+            known = inquiry.collect_relay_source_state(login)
             with trio.move_on_after(
                 login_timeout_seconds(login.config, CANDIDATE_QUERY_SECONDS_MAX)
             ):
@@ -415,19 +472,21 @@ class InstanceWatch:
                 except KingbusError as error:
                     failure = error
         if info is not None:
-            return Judgement(
+            return PromotionAssessment(
                 verdict="unchecked",
-                code=Flaw.UNSEEN,
+                code=PromotionObstacleKind.UNSEEN,
                 version=info.version,
                 server_uuid=info.server_uuid,
                 missing=find_missing_gtids(known, info).count(),
             )
         reason = str(failure or f"{address}: no answer")
         if isinstance(failure, SourceBusyError):
-            return Judgement(verdict="unchecked", reason=reason)
+            return PromotionAssessment(verdict="unchecked", reason=reason)
         if failure is None or isinstance(failure, SourceUnreachableError):
-            return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
-        return Judgement(verdict="unfit", code=Code.REFUSED, reason=reason)
+            return PromotionAssessment(
+                verdict="unreachable", code=SourceDecisionCode.UNREACHABLE, reason=reason
+            )
+        return PromotionAssessment(verdict="unfit", code=SourceDecisionCode.REFUSED, reason=reason)
 
 
 def _unapproved_problem(address: str) -> Problem:
@@ -436,25 +495,29 @@ def _unapproved_problem(address: str) -> Problem:
         subject=address,
         text=f"the failover guards do not watch the database server {address}, because no "
         "administrator has approved its address",
-        action=format_approve_command(address),
+        action=format_approve_address_command(address),
         advice="if this database server is yours, approve it as a user with the role admin: "
-        f"`{format_approve_command(address)}`. If not: `kingbus instance remove "
+        f"`{format_approve_address_command(address)}`. If not: `kingbus instance remove "
         f"{quote_shell_word(address)}`",
     )
 
 
-def _lost_source_judgement(entry: Instance) -> Judgement:
+def _assume_old_source_unreachable(entry: DatabaseInstance) -> PromotionAssessment:
     """Build the verdict `unreachable` for a failed former source that the leader has not tried to
     log in to since the failover.
     """
     reason = f"{entry.address} has not answered since it was lost"
-    return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
+    return PromotionAssessment(
+        verdict="unreachable", code=SourceDecisionCode.UNREACHABLE, reason=reason
+    )
 
 
-def _build_server_down_problem(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
+def _build_server_down_problem(
+    entry: DatabaseInstance, found: PromotionAssessment, *, guards_act: bool
+) -> Problem:
     word = quote_shell_word(entry.address)
     state, action = "does not answer", f"start the database server at {entry.address}"
-    if found.code == Code.REFUSED:
+    if found.code == SourceDecisionCode.REFUSED:
         state = "refuses the relay's login, and may be another server now"
         action = f"give {entry.address} the account with which the relay logs in to the source"
     elif entry.awaits_rejoin and guards_act and not (entry.held or entry.is_wiped):
@@ -472,7 +535,7 @@ def _build_server_down_problem(entry: Instance, found: Judgement, *, guards_act:
     )
 
 
-def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
+def _problems_for_operator(entry: DatabaseInstance, identity: str) -> Iterator[Problem]:
     """Yield the health problems of a database server that automatic failover will not repair: the
     server was wiped or replaced, or it has transactions that no other server has.
 
@@ -491,7 +554,8 @@ def _problems_for_operator(entry: Instance, identity: str) -> Iterator[Problem]:
             action=seed,
             advice=f"to copy the data to this server if it is empty: `{seed}`; to replace its "
             "data, add --erase. Once the server has all data: "
-            f"`{instance_add_command(address)}`, then `{instance_verify_command(address)}`. "
+            f"`{format_instance_add_command(address)}`, then "
+            f"`{format_instance_verify_command(address)}`. "
             f"If the server does not belong to this cluster: `{remove}`",
         )
     elif entry.held:

@@ -18,10 +18,10 @@ from kingbus.admin.api.errors import (
     UnavailableError,
 )
 from kingbus.admin.common import views
-from kingbus.admin.common.operation import LeaderCall, LeaderRoute, RepeatedRequestRule
+from kingbus.admin.common.operation import LeaderCall, LeaderRoute, LostReplyRetryRule
 from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.approvals import CHANGE_APPROVALS_PATH
-from kingbus.admin.failover.instance_watch import InstanceWatch
+from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.promotion_record import open_promotion_error
 from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses, next_candidate
 from kingbus.admin.failover.stored_source import StoredSource
@@ -31,24 +31,32 @@ from kingbus.servers.group import candidate_source_addresses
 from kingbus.servers.server_info import (
     POSITION_MODE,
 )
-from kingbus.source.choice.candidates import add_command_hint, unnamed
-from kingbus.source.choice.fitness import Flaw, Judgement, rank_for_failover
+from kingbus.source.choice.candidates import add_command_hint, assess_unverified_address
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    PromotionObstacleKind,
+    rank_for_failover,
+)
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
 from kingbus.state import instances, suspects
-from kingbus.state.approvals import change_approvals, format_approve_command
-from kingbus.state.command import CANDIDATE_PRIORITY_VERSION
+from kingbus.state.approvals import format_approve_address_command, update_approved_addresses
+from kingbus.state.command import MIN_VERSION_FOR_FAILOVER_PRIORITY
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import (
     PRIORITY_DEFAULT,
     ROLE_REPLICA,
     ROLE_SEEDING,
     ROLE_SOURCE,
-    IllegalEditError,
-    Instance,
-    instances_of,
+    DatabaseInstance,
+    InvalidInstanceChangeError,
+    list_instances,
 )
 from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.state.suspects import REASON_CHARS_MAX, describe_data_loss_risk, find_server_record
+from kingbus.state.suspects import (
+    SUSPECT_REASON_CHARS_MAX,
+    describe_data_loss_risk,
+    find_server_record,
+)
 from kingbus.texts import add_channel_option, escape_and_truncate
 
 INSTANCES_PATH: Final = "/instances"
@@ -56,7 +64,7 @@ CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
 FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 
 
-class Instances:
+class DatabaseServerOperations:
     """The admin operations that list, edit and compare the database servers (source and replicas)
     that are recorded for one channel.
     """
@@ -69,7 +77,7 @@ class Instances:
         relay: ChannelLog,
         records: SourceRecords,
         stored: StoredSource,
-        watch: InstanceWatch,
+        watch: DatabaseServerMonitor,
         failover: SourceFailover,
     ) -> None:
         self.watch = watch
@@ -78,13 +86,19 @@ class Instances:
         self._relay = relay
         self._records = records
 
-    def rows(self) -> list[replies.InstanceData]:
+    def describe_database_servers(self) -> list[replies.InstanceData]:
         """List the recorded servers, each with the current judgement of whether it could be
         promoted.
         """
-        entries, channel = self._records.instances(), self._stored.channel_name()
-        judged = {each.address: each for each in rank_for_failover(map(self.watch.judged, entries))}
-        approved, choice = self.watch.approved(), self._relay.state.choice or SourceChoice()
+        entries, channel = self._records.list_recorded_servers(), self._stored.channel_name()
+        judged = {
+            each.address: each
+            for each in rank_for_failover(map(self.watch.assess_promotability, entries))
+        }
+        approved, choice = (
+            self.watch.approved_guard_addresses(),
+            self._relay.state.choice or SourceChoice(),
+        )
         return [
             _build_instance_reply(
                 each,
@@ -100,8 +114,8 @@ class Instances:
     @LeaderCall("GET", INSTANCES_PATH)
     async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
         if request.compare:
-            await self.watch.compare()
-        return [each.model_dump() for each in self.rows()]
+            await self.watch.compare_all_server_histories()
+        return [each.model_dump() for each in self.describe_database_servers()]
 
     @LeaderRoute(
         "PUT",
@@ -116,7 +130,7 @@ class Instances:
     )
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
-        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
+        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
             # Some node runs a kingbus version that cannot store `awaits_opening`, so drop that
             # field. Until all nodes are upgraded, an operator instead of a failover guard must make
             # a promoted source writable.
@@ -134,7 +148,7 @@ class Instances:
                 )
 
         def change(choice: SourceChoice) -> None:
-            entries = instances_of(choice, self._relay.state.source_config)
+            entries = list_instances(choice, self._relay.state.source_config)
             entry = next((each for each in entries if each.address == request.address), None)
             if entry is None and changes.keys() == {"address", "priority"}:
                 raise _server_not_recorded_error(request.address)
@@ -147,15 +161,15 @@ class Instances:
             if request.role and promotion is not None and promotion.candidate == request.address:
                 raise ConflictError(f"{request.address} is being promoted")
             try:
-                instances.edit(choice, entry or Instance(address=request.address), changes)
-            except IllegalEditError as error:
+                instances.edit(choice, entry or DatabaseInstance(address=request.address), changes)
+            except InvalidInstanceChangeError as error:
                 raise ConflictError(str(error), hint=error.hint) from error
             if request.inherits and request.identity and self._records.can_record_row_loss:
-                reason = escape_and_truncate(request.inherits, REASON_CHARS_MAX)
-                suspects.mark(choice, request.identity, reason, request.address)
+                reason = escape_and_truncate(request.inherits, SUSPECT_REASON_CHARS_MAX)
+                suspects.mark_server_suspect(choice, request.identity, reason, request.address)
 
         self._check_instances_supported()
-        for each in self._records.instances():
+        for each in self._records.list_recorded_servers():
             if (each.address, each.role, request.role) == (
                 request.address,
                 ROLE_SEEDING,
@@ -165,7 +179,7 @@ class Instances:
                 # that its transactions conflict with the relay's, because it keeps its UUID but no
                 # longer has those transactions.
                 await self._records.settle(request.identity or each.identity)
-        await self._records.amend(change)
+        await self._records.update_source_choice(change)
         return ""
 
     @LeaderRoute(
@@ -178,7 +192,7 @@ class Instances:
         "password, unless the guard verifies TLS certificates.",
     )
     async def approve(self, request: schema.ApproveInstance) -> str:
-        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
+        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
             raise ConflictError(
                 "a node's kingbus version is too old to store address approvals, so failover "
                 "guards may log in at every recorded address",
@@ -193,7 +207,7 @@ class Instances:
         """
 
         def change(choice: SourceChoice) -> None:
-            change_approvals(
+            update_approved_addresses(
                 choice,
                 self._relay.state.source_config,
                 add=request.add,
@@ -201,13 +215,13 @@ class Instances:
                 stores_list=request.stores_list,
             )
 
-        if self._records.lowest_version() < CANDIDATE_PRIORITY_VERSION:
+        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
             return ""
         if self._relay.state.choice is None:
             async with self._stored.lock:
                 await self._store_first_source_choice(change)
         if self._relay.state.choice is not None:
-            await self._records.amend(change)
+            await self._records.update_source_choice(change)
         return ""
 
     async def _store_first_source_choice(self, change: Callable[[SourceChoice], None]) -> None:
@@ -225,7 +239,7 @@ class Instances:
             # Ignore the conflict if the replication task has just created the `SourceChoice`
             # record. The caller then adds the approved addresses to that record.
             with suppress(ChoiceChangedError):
-                await self._records.choose(first)
+                await self._records.store_source_choice(first)
 
     @LeaderRoute(
         "PUT",
@@ -235,8 +249,10 @@ class Instances:
     )
     async def note_rejoined(self, request: schema.NameServer) -> str:
         identity = request.server_uuid.lower()
-        if self._records.keeps_promotions:
-            await self._records.amend(lambda choice: instances.note_rejoined(choice, identity))
+        if self._records.can_record_promotions:
+            await self._records.update_source_choice(
+                lambda choice: instances.record_former_source_rejoined(choice, identity)
+            )
         return ""
 
     @LeaderRoute(
@@ -258,7 +274,7 @@ class Instances:
             choice.maintenance_until = until
 
         self._check_instances_supported()
-        await self._records.amend(change)
+        await self._records.update_source_choice(change)
         return schema.time_text(until) or ""
 
     @LeaderCall("GET", CANDIDATES_PATH)
@@ -271,17 +287,19 @@ class Instances:
                 "transactions another server has"
             )
         addresses = candidate_source_addresses(stored, self._relay.state.source)
-        entries = {each.address: each for each in self._records.instances()}
+        entries = {each.address: each for each in self._records.list_recorded_servers()}
         asked = copy_with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
-        found = await self._failover.compare(
+        found = await self._failover.evaluate_failover_candidates(
             stored if request.to else asked, self._stored.password(), request
         )
         # When listing all failover candidates, also check each server's settings and rank the
         # servers. A request for one server (`to`) is part of a promotion, which needs only the
         # comparison of transactions.
         if not request.to:
-            await self.watch.observe(each.address for each in found if each.is_promotable)
-            entries = {each.address: each for each in self._records.instances()}
+            await self.watch.record_server_settings(
+                each.address for each in found if each.is_promotable
+            )
+            entries = {each.address: each for each in self._records.list_recorded_servers()}
             found = rank_for_failover(
                 self._judge_manual_promotion(entries.get(each.address), each) for each in found
             )
@@ -290,14 +308,18 @@ class Instances:
         advised = [add_command_hint(each, self._stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
-                views.candidate(each, stored=stored.addresses, following=following).model_dump()
+                views.describe_failover_candidate(
+                    each, stored=stored.addresses, following=following
+                ).model_dump()
                 | {"suspect": _blocking_suspect_reason(choice, each)}
                 for each in advised
             ]
         )
         return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
 
-    def _judge_manual_promotion(self, entry: Instance | None, compared: Judgement) -> Judgement:
+    def _judge_manual_promotion(
+        self, entry: DatabaseInstance | None, compared: PromotionAssessment
+    ) -> PromotionAssessment:
         """Decide whether an operator could promote this database server to source by hand.
 
         Unlike automatic failover, a manual promotion needs neither the server's `may_promote`
@@ -305,8 +327,16 @@ class Instances:
         """
         if entry is None or entry.role == ROLE_SOURCE or not compared.is_promotable:
             return compared
-        found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED, Flaw.RESTORED})
-        return replace(compared, priority=entry.priority) if found.code == Flaw.UNSEEN else found
+        found = self.watch.assess_promotability(
+            entry,
+            compared,
+            waived={PromotionObstacleKind.NOT_PERMITTED, PromotionObstacleKind.RESTORED},
+        )
+        return (
+            replace(compared, priority=entry.priority)
+            if found.code == PromotionObstacleKind.UNSEEN
+            else found
+        )
 
     @LeaderRoute(
         "DELETE",
@@ -333,8 +363,8 @@ class Instances:
                 await self._stored.propose(
                     Command(source_config=copy_with_addresses(stored, list(left)))
                 )
-            if self._records.keeps_promotions:
-                await self._records.amend(
+            if self._records.can_record_promotions:
+                await self._records.update_source_choice(
                     lambda choice: instances.remove(choice, request.mysql_addr)
                 )
         return ""
@@ -344,10 +374,10 @@ class Instances:
         INSTANCES_PATH,
         role=Role.OPERATE,
         summary="Forget an instance",
-        repeat=RepeatedRequestRule(refused=404),
+        retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove_instance(self, request: schema.NameInstance) -> str:
-        if all(each.address != request.address for each in self._records.instances()):
+        if all(each.address != request.address for each in self._records.list_recorded_servers()):
             raise _server_not_recorded_error(request.address)
         return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
 
@@ -358,11 +388,13 @@ class Instances:
         """
         async with self._stored.lock:
             config = self._relay.state.source_config or SourceConfig()
-            await filtered_replicas.add(self._records, config, request.server_uuid, request.user)
+            await filtered_replicas.add_filtered_replica(
+                self._records, config, request.server_uuid, request.user
+            )
         return ""
 
     def _check_instances_supported(self) -> None:
-        if not self._records.keeps_instances:
+        if not self._records.can_record_instances:
             raise UnavailableError(
                 "cannot record database servers: the relay has not pulled from a source yet, or "
                 "a node's kingbus version is too old",
@@ -370,7 +402,7 @@ class Instances:
             )
 
 
-def _blocking_suspect_reason(choice: SourceChoice, found: Judgement) -> str | None:
+def _blocking_suspect_reason(choice: SourceChoice, found: PromotionAssessment) -> str | None:
     """Return why a candidate's rows may differ from the source's, if a manual promotion would
     refuse the candidate for that reason.
     """
@@ -383,9 +415,9 @@ def _server_not_recorded_error(address: str) -> NotFoundError:
 
 
 def _build_instance_reply(
-    entry: Instance,
+    entry: DatabaseInstance,
     record: ServerRecord,
-    found: Judgement,
+    found: PromotionAssessment,
     channel: str,
     *,
     is_approved: bool,
@@ -394,15 +426,17 @@ def _build_instance_reply(
     reason, hint = found.reason, found.hint
     if entry.role == ROLE_SOURCE:
         reason = "it is the source"
-        if entry.doubt:
-            reason += f", and {'is' if entry.suspect else 'may be'} suspect: {entry.doubt}"
+        if entry.data_risk_reason:
+            reason += (
+                f", and {'is' if entry.suspect else 'may be'} suspect: {entry.data_risk_reason}"
+            )
         if not is_approved:
             reason += ", but no administrator has approved its address for guards"
-            hint = format_approve_command(entry.address)
-    elif not is_approved and found.code == Flaw.UNSEEN:
+            hint = format_approve_address_command(entry.address)
+    elif not is_approved and found.code == PromotionObstacleKind.UNSEEN:
         reason = "guards do not log in there, because no administrator has approved the address"
-        hint = format_approve_command(entry.address)
-    elif found.code == Flaw.UNSEEN:
+        hint = format_approve_address_command(entry.address)
+    elif found.code == PromotionObstacleKind.UNSEEN:
         reason = "no guard has checked it yet"
         hint = "unless one runs: kingbus source guard --as USER"
     return replies.InstanceData(
@@ -433,8 +467,8 @@ def add_unchecked_replica_rows(
     """
     listed = {each["mysql_addr"] for each in rows}
     others = [
-        views.candidate(
-            add_command_hint(unnamed(each), channel), stored=(), following=""
+        views.describe_failover_candidate(
+            add_command_hint(assess_unverified_address(each), channel), stored=(), following=""
         ).model_dump()
         for each in replicas
         if each not in listed

@@ -14,9 +14,9 @@ import trio
 from kingbus.errors import KingbusError
 from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.driver import LoginProgress
-from kingbus.source.choice.inquiry import Login
+from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.monitor.restarts import RestartDetector, ServerProcess, UnverifiedReason
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.promotion import PROMOTION_SWITCHED
 
 PROBE_LOGIN_TIMEOUT_SECONDS: Final = 3.0
@@ -27,13 +27,13 @@ SPARE_CONNECTION_WAIT_SECONDS: Final = 0.25
 """How long a check of the source waits for the connection that is kept open as a spare, before it
 also tries a new login.
 """
-FROZEN_MEMORY_SECONDS: Final = 60.0
+FROZEN_SOURCE_MEMORY_SECONDS: Final = 60.0
 """After a liveness check has found the source server frozen, a check that starts within this time
 also treats a login timeout as a freeze.
 """
 _UNKNOWN_ACCOUNT_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
 
-Answer: TypeAlias = Literal[
+SourceProbeResult: TypeAlias = Literal[
     "writable",
     "read-only",
     "busy",
@@ -55,18 +55,22 @@ login, as a wiped server would.
 """
 
 
-class Probe:
+class SourceLivenessProbe:
     """One attempt by this node to find out whether the MySQL source is alive and writable.
 
     Concurrent callers share one attempt, so that hanging logins do not pile up on the source.
     """
 
     def __init__(
-        self, receiver: Receiver, restarts: RestartDetector, login: Login, previous: "Probe | None"
+        self,
+        receiver: BinlogReceiver,
+        restarts: RestartDetector,
+        login: SourceLoginParameters,
+        previous: "SourceLivenessProbe | None",
     ) -> None:
         self.login = login
         self.progress = LoginProgress()
-        self.answer: Answer | None = None
+        self.answer: SourceProbeResult | None = None
         self.has_session = False
         """Whether the source answered over the spare connection, which each node keeps open so that
         it needs no new login.
@@ -81,11 +85,11 @@ class Probe:
         self._was_frozen = (
             previous is not None
             and previous.answer == "frozen"
-            and self.began_at < previous.ended_at + FROZEN_MEMORY_SECONDS
+            and self.began_at < previous.ended_at + FROZEN_SOURCE_MEMORY_SECONDS
         )
 
     async def run(self) -> None:
-        had_dump = self._receiver.link().is_running
+        had_dump = self._receiver.get_session_state().is_running
         seconds = max(PROBE_LOGIN_TIMEOUT_SECONDS, self.login.config.connect_timeout)
         try:
             with trio.move_on_after(seconds) as scope:
@@ -98,20 +102,23 @@ class Probe:
                     self.answer = self.answer or answer
                     scope.cancel()
             has_silent_dump = (
-                had_dump and self._receiver.link().silent_seconds >= self._elapsed_seconds()
+                had_dump
+                and self._receiver.get_session_state().silent_seconds >= self._elapsed_seconds()
             )
-            self.answer = self.answer or self._classify_own_timeout(has_silent_dump=has_silent_dump)
+            self.answer = self.answer or self._classify_probe_timeout(
+                has_silent_dump=has_silent_dump
+            )
         finally:
             self.ended_at = trio.current_time()
             self.ended.set()
 
-    def finding(self) -> Answer:
+    def result_after_restart_check(self) -> SourceProbeResult:
         """Return the result of this liveness check of the source. If the server has restarted or
         been replaced, return a result that says so instead, because the server may have lost
         transactions.
         """
         if self._process is not None:
-            doubt = self._restarts.doubt(self._process)
+            doubt = self._restarts.find_unverified_reason(self._process)
             if doubt and (doubt, self.answer) != ("restarted", "read-only"):
                 return doubt
         elif self.login.config.semi_sync and self._receiver.inquiry.down_since is not None:
@@ -139,13 +146,13 @@ class Probe:
             self._process = self._receiver.spare.process
             probing.cancel()
 
-    async def _log_in(self) -> Answer | None:
+    async def _log_in(self) -> SourceProbeResult | None:
         """Log in to the source and classify the result; None after a timeout."""
         try:
-            with self.progress.noted():
+            with self.progress.track_current_login():
                 connection = await self._receiver.inquiry.connect(self.login)
             try:
-                self._process = await self._restarts.identify(self.login, connection)
+                self._process = await self._restarts.identify_server_process(self.login, connection)
                 return "read-only" if await connection.is_read_only() else "writable"
             finally:
                 connection.close()
@@ -163,7 +170,7 @@ class Probe:
         except KingbusError:
             return "unknown"
 
-    def _classify_own_timeout(self, *, has_silent_dump: bool) -> Answer:
+    def _classify_probe_timeout(self, *, has_silent_dump: bool) -> SourceProbeResult:
         # A hanging login can mean that commits are waiting for semi-sync, but not while the source
         # is still being promoted, because it accepts no writes until then.
         promotion = self._receiver.records.choice(self.login.config).promotion
@@ -181,7 +188,7 @@ class Probe:
 
 def classify_login_timeout(
     progress: LoginProgress, *, may_wait: bool, has_failed_spare: bool, has_silent_dump: bool
-) -> Answer:
+) -> SourceProbeResult:
     """Decide whether the MySQL source is busy, frozen, silent or unreachable after a test login to
     it has timed out.
 

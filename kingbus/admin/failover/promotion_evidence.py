@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.admin.api import schema
-from kingbus.admin.failover.instance_watch import InstanceWatch
+from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.reach import SourceReachability
 from kingbus.pb.command_pb2 import Promotion
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.choice.reasons import explain_candidate_choice
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.instances import ROLE_SOURCE
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE
@@ -32,7 +32,7 @@ GUARD_EXPLANATION_VALID_SECONDS: Final = 5.0
 arrived at most this long before the promotion began. Guards repeat the explanation while promoting,
 so an older explanation belongs to an earlier attempt.
 """
-REWIND_REPORT_KEEP_SECONDS: Final = 600.0
+UNDO_REPORT_RETENTION_SECONDS: Final = 600.0
 _SOURCE_UNREACHABLE_TEXT: Final = "a majority of the members cannot reach it"
 
 
@@ -42,33 +42,35 @@ class ObservedPromotion:
     replica to source. Times are Unix times, and 0 if unknown.
     """
 
-    record: Promotion
-    noticed_at: float
-    is_witnessed: bool = False
+    promotion_record: Promotion
+    first_noticed_at: float
+    was_begun_on_this_leader: bool = False
     """Whether this leader itself recorded the start of the promotion."""
-    loss: str = ""
+    source_loss_reason: str = ""
     """Why the old source server was considered dead, or empty for a planned switchover from a
     working source.
     """
-    alive_at: float = 0.0
+    old_source_last_alive_at: float = 0.0
     """The Unix time of the last known sign of life of the old source while it was writable, or 0 if
     unknown.
     """
     fenced_at: float = 0.0
     ended_at: float = 0.0
-    guards_reasons: Sequence[str] = ()
-    leaders_reasons: Sequence[str] = ()
+    guard_candidate_reasons: Sequence[str] = ()
+    leader_candidate_reasons: Sequence[str] = ()
     """The leader's own reasons why the candidate was chosen. The journal shows them if the failover
     process runs kingbus 0.4.0, which sends no reasons.
     """
 
 
-class PromotionEvidence:
+class PromotionObservations:
     """Collects in memory when and why replicas were promoted to source on one replication channel,
     for the event journal. No method blocks.
     """
 
-    def __init__(self, *, relay: ChannelLog, receiver: Receiver, watch: InstanceWatch) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, receiver: BinlogReceiver, watch: DatabaseServerMonitor
+    ) -> None:
         self._relay = relay
         self._receiver = receiver
         self._watch = watch
@@ -82,23 +84,25 @@ class PromotionEvidence:
         """
         self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
 
-    def note_rewind(self, report: schema.Rewound) -> None:
+    def remember_undo_report(self, report: schema.Rewound) -> None:
         """Remember a report from `kingbus source rejoin --rewind`, which undid transactions on a
         former source, so that the event journal can record it.
         """
         self._rewinds.append((time.time(), report))
 
     @property
-    def rewinds(self) -> list[schema.Rewound]:
+    def recent_undo_reports(self) -> list[schema.Rewound]:
         """The recent reports of transactions that were undone on a former source, for the event
         journal. Old reports are omitted, or else the journal would record them a second time after
         its first entry has expired.
         """
         return [
-            report for at, report in self._rewinds if time.time() - at < REWIND_REPORT_KEEP_SECONDS
+            report
+            for at, report in self._rewinds
+            if time.time() - at < UNDO_REPORT_RETENTION_SECONDS
         ]
 
-    def latest(self) -> Sequence[ObservedPromotion]:
+    def recent_promotions(self) -> Sequence[ObservedPromotion]:
         """Return what the leader has observed of the latest promotions, oldest first. Call this
         every second, because it also notes that the source is alive.
         """
@@ -117,19 +121,25 @@ class PromotionEvidence:
         """
         self._note_sign_of_life()
         found = self._evidence_for(record)
-        if found.is_witnessed or record.state != PROMOTION_BEGUN:
+        if found.was_begun_on_this_leader or record.state != PROMOTION_BEGUN:
             return
-        found.is_witnessed = True
+        found.was_begun_on_this_leader = True
         if reach is not None and reach.state == "lost":
-            found.loss = f"it {reach.lacks}" if reach.lacks else _SOURCE_UNREACHABLE_TEXT
-        elif is_lost and not found.loss:
-            found.loss = "it does not answer the operator's command"
+            found.source_loss_reason = (
+                f"it {reach.lacks}" if reach.lacks else _SOURCE_UNREACHABLE_TEXT
+            )
+        elif is_lost and not found.source_loss_reason:
+            found.source_loss_reason = "it does not answer the operator's command"
         if record.by_guard:
             entries = [
-                each for each in self._receiver.records.instances() if each.role != ROLE_SOURCE
+                each
+                for each in self._receiver.records.list_recorded_servers()
+                if each.role != ROLE_SOURCE
             ]
-            judgements = map(self._watch.judged, entries)
-            found.leaders_reasons = explain_candidate_choice(record.candidate, judgements, {})
+            judgements = map(self._watch.assess_promotability, entries)
+            found.leader_candidate_reasons = explain_candidate_choice(
+                record.candidate, judgements, {}
+            )
 
     def record_progress(self, record: Promotion, request: schema.AdvancePromotion) -> None:
         """Remember when a promotion made the old source read-only, or when the promotion ended, so
@@ -139,11 +149,11 @@ class PromotionEvidence:
         """
         self._evidence_for(record)
         for found in self._promotions:
-            if found.record.id != request.id:
+            if found.promotion_record.id != request.id:
                 continue
             # Take the promotion's new state from the request, not from `record`. After a
             # cancellation, `record` may already describe an earlier, unfinished promotion.
-            found.record.state = request.state
+            found.promotion_record.state = request.state
             if request.fenced is not None and len(record.fenced) == 1:
                 found.fenced_at = found.fenced_at or time.time()
             if request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
@@ -160,30 +170,34 @@ class PromotionEvidence:
         them with the promotion's current record.
         """
         now = time.time()
-        found = next((each for each in self._promotions if each.record.id == record.id), None)
+        found = next(
+            (each for each in self._promotions if each.promotion_record.id == record.id), None
+        )
         if found is None:
             found = ObservedPromotion(
-                record=record, noticed_at=now, loss=_loss_reason_from_record(record)
+                promotion_record=record,
+                first_noticed_at=now,
+                source_loss_reason=_loss_reason_from_record(record),
             )
             # Note when the old source was last alive only at the start of the promotion, because
             # later the relay's last events already come from the new source.
             if record.state == PROMOTION_BEGUN:
-                found.alive_at = self._last_sign_of_life_time(record.replaces)
+                found.old_source_last_alive_at = self._last_sign_of_life_time(record.replaces)
             self._promotions.append(found)
-        found.record = copy_protobuf_message(record)
+        found.promotion_record = copy_protobuf_message(record)
         for at, sent in self._explanations:
             is_same = (sent.replaces, sent.candidate) == (record.replaces, record.candidate)
-            if is_same and at > found.noticed_at - GUARD_EXPLANATION_VALID_SECONDS:
-                found.guards_reasons = sent.reasons
+            if is_same and at > found.first_noticed_at - GUARD_EXPLANATION_VALID_SECONDS:
+                found.guard_candidate_reasons = sent.reasons
         return found
 
     def _note_sign_of_life(self) -> None:
-        link, choice = self._receiver.link(), self._relay.state.choice
+        link, choice = self._receiver.get_session_state(), self._relay.state.choice
         if link.is_running and choice is not None:
             self._heard = choice.address, time.time() - link.silent_seconds
 
     def _last_sign_of_life_time(self, address: str) -> float:
-        if self._receiver.link().read_only:
+        if self._receiver.get_session_state().read_only:
             return 0.0  # A read-only source stopped accepting writes at some unknown earlier time.
         files = self._relay.state.files
         received_at = max((each.last_received for each in files[-2:]), default=0)

@@ -17,10 +17,10 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.source.choice.fitness import Flaw, list_recorded_obstacles
+from kingbus.source.choice.fitness import PromotionObstacleKind, list_recorded_obstacles
 from kingbus.source.monitor.safety import explain_no_automatic_failover
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.instances import Instance, in_maintenance, instances_of
+from kingbus.state.instances import DatabaseInstance, in_maintenance, list_instances
 from kingbus.state.promotion import (
     PROMOTION_BEGUN,
     PROMOTION_CALLED_OFF,
@@ -75,7 +75,7 @@ def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromoti
     return request.by_guard
 
 
-def begin(
+def begin_promotion(
     choice: SourceChoice,
     config: SourceConfig | None,
     request: schema.BeginPromotion,
@@ -188,11 +188,13 @@ def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPr
     """Raise ConflictError for a candidate whose rows may be incomplete, whatever its GTIDs say."""
     address = request.candidate
     identity = find_server_record(choice, "", address).identity
-    entries = [each for each in instances_of(choice, None) if each.address == address]
-    unrecorded = Instance(
+    entries = [each for each in list_instances(choice, None) if each.address == address]
+    unrecorded = DatabaseInstance(
         address=address, identity=identity, suspect=describe_data_loss_risk(choice, identity)
     )
-    refused = {Flaw.INCOMPLETE, Flaw.SUSPECT} | ({Flaw.RESTORED} if request.by_guard else set())
+    refused = {PromotionObstacleKind.INCOMPLETE, PromotionObstacleKind.SUSPECT} | (
+        {PromotionObstacleKind.RESTORED} if request.by_guard else set()
+    )
     for entry in (*entries, unrecorded):
         for flaw, reason, hint in list_recorded_obstacles(entry):
             if flaw in refused:

@@ -14,14 +14,14 @@ from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute
 from kingbus.admin.failover import promotion_record
-from kingbus.admin.failover.promotion_evidence import PromotionEvidence
-from kingbus.admin.failover.reach import SourceReach, SourceReachability
+from kingbus.admin.failover.promotion_evidence import PromotionObservations
+from kingbus.admin.failover.reach import SourceReachability, SourceReachabilityMonitor
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.promotion import (
     PROMOTION_DONE,
     PROMOTION_SWITCHED,
@@ -33,7 +33,7 @@ SOURCE_PROBE_WAIT_SECONDS: Final = 4.0
 """How long the start of a promotion waits for the nodes to check the source. This is enough for one
 round of checks of a frozen source.
 """
-ABANDON_PROMOTION_DELAY_SECONDS: Final = 10
+STUCK_PROMOTION_GRACE_SECONDS: Final = 10
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
 WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
 """The reason that the leader gives other nodes when it does not know whether the source accepts
@@ -46,7 +46,7 @@ def check_promotions_supported(records: SourceRecords) -> None:
     """Raise UnavailableError if a promotion cannot be recorded, because the relay has never
     replicated or a node is too old.
     """
-    if not records.keeps_promotions:
+    if not records.can_record_promotions:
         raise UnavailableError(
             "cannot record a promotion: the relay has not pulled from a source yet, or a node's "
             "kingbus version is too old",
@@ -54,7 +54,7 @@ def check_promotions_supported(records: SourceRecords) -> None:
         )
 
 
-class Promotions:
+class PromotionOperations:
     """The leader's operations that record the promotion of a replica to source on one replication
     channel, and that report which server currently accepts writes.
     """
@@ -66,9 +66,9 @@ class Promotions:
         *,
         node: RaftDriver,
         relay: ChannelLog,
-        receiver: Receiver,
-        reach: SourceReach,
-        evidence: PromotionEvidence,
+        receiver: BinlogReceiver,
+        reach: SourceReachabilityMonitor,
+        evidence: PromotionObservations,
     ) -> None:
         self.evidence = evidence
         self._node = node
@@ -77,7 +77,7 @@ class Promotions:
         self._reach = reach
         self._doubted = (0, 0.0)
         """The id of an unfinished promotion that a client wants to replace, and the monotonic time
-        of its first request. `ABANDON_PROMOTION_DELAY_SECONDS` is counted from that time.
+        of its first request. `STUCK_PROMOTION_GRACE_SECONDS` is counted from that time.
         """
 
     @LeaderRoute(
@@ -101,18 +101,20 @@ class Promotions:
         def change(choice: SourceChoice) -> None:
             is_gone = is_lost or self._may_abandon_promotion(choice.promotion, request)
             config = self._relay.state.source_config
-            promotion_record.begin(choice, config, request, is_lost=is_gone, now=time.time())
+            promotion_record.begin_promotion(
+                choice, config, request, is_lost=is_gone, now=time.time()
+            )
 
-        stored = await self._receiver.records.amend(change)
+        stored = await self._receiver.records.update_source_choice(change)
         self.evidence.note_promotion_begun(stored.promotion, reach, is_lost=request.is_lost)
-        return views.promotion(stored.promotion).model_dump()
+        return views.describe_promotion(stored.promotion).model_dump()
 
     def _may_abandon_promotion(self, present: Promotion, request: schema.BeginPromotion) -> bool:
         """Return whether a new promotion may replace an earlier one in which the relay switched to
         a replica that was never made writable.
 
         If the client merely cannot reach that replica, it must first wait
-        `ABANDON_PROMOTION_DELAY_SECONDS`, so that another client has time to finish the earlier
+        `STUCK_PROMOTION_GRACE_SECONDS`, so that another client has time to finish the earlier
         promotion.
         """
         if present.state != PROMOTION_SWITCHED or request.abandons != present.id:
@@ -121,7 +123,7 @@ class Promotions:
             self._doubted = present.id, time.monotonic()
         return (
             not request.is_lost
-            or time.monotonic() - self._doubted[1] >= ABANDON_PROMOTION_DELAY_SECONDS
+            or time.monotonic() - self._doubted[1] >= STUCK_PROMOTION_GRACE_SECONDS
         )
 
     @LeaderRoute(
@@ -136,13 +138,13 @@ class Promotions:
     )
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
         check_promotions_supported(self._receiver.records)
-        stored = await self._receiver.records.amend(
+        stored = await self._receiver.records.update_source_choice(
             lambda choice: promotion_record.advance(choice, request, now=time.time())
         )
         if request.state == PROMOTION_DONE:
             self._receiver.note_made_writable(stored.address)
         self.evidence.record_progress(stored.promotion, request)
-        return views.promotion(stored.promotion).model_dump()
+        return views.describe_promotion(stored.promotion).model_dump()
 
     @LeaderRoute(
         "POST",
@@ -166,7 +168,7 @@ class Promotions:
         summary="Record in the event journal that transactions were undone on a former source",
     )
     async def note_rewound(self, request: schema.Rewound) -> str:
-        self.evidence.note_rewind(request)
+        self.evidence.remember_undo_report(request)
         return ""
 
     @LeaderRoute(
@@ -179,11 +181,13 @@ class Promotions:
     async def clear_incident(self, request: schema.OfChannel) -> str:
         # Ignore the request, which only names the channel and has already been routed by it.
         del request
-        if self._receiver.records.keeps_promotions:
-            await self._receiver.records.amend(lambda choice: choice.ClearField("incident"))
+        if self._receiver.records.can_record_promotions:
+            await self._receiver.records.update_source_choice(
+                lambda choice: choice.ClearField("incident")
+            )
         return ""
 
-    async def chosen(self) -> str:
+    async def read_current_source_address(self) -> str:
         """Return the source's address, using a quorum read that works on any member.
 
         Raises UnavailableError if there is no leader.
@@ -221,11 +225,15 @@ def _why_not_writable(choice: SourceChoice, reach: SourceReachability) -> str:
         return "is still being promoted and accepts no writes yet"
     if reach.state == "lost":
         return reach.lacks or "does not answer"
-    if reach.is_unverified:
+    if reach.is_restart_unverified:
         return "is not verified to have all transactions since its restart"
     if reach.is_read_only:
         return "is read-only"
     is_promoted = record.state == PROMOTION_DONE and record.candidate == choice.address
     if choice.is_replica and not is_promoted:
         return "is a replica"
-    return WRITABILITY_UNKNOWN_TEXT if reach.state == "unknown" or reach.is_unidentified else ""
+    return (
+        WRITABILITY_UNKNOWN_TEXT
+        if reach.state == "unknown" or reach.is_server_identity_unknown
+        else ""
+    )

@@ -13,26 +13,30 @@ from typing import Final, Literal, cast, get_args
 
 import trio
 
-from kingbus.admin.failover.probe import PROBE_LOGIN_TIMEOUT_SECONDS, Answer, Probe
+from kingbus.admin.failover.probe import (
+    PROBE_LOGIN_TIMEOUT_SECONDS,
+    SourceLivenessProbe,
+    SourceProbeResult,
+)
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
-from kingbus.node.fitness import Access
+from kingbus.node.fitness import SourceAccessLevel
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import HEARTBEAT_SECONDS
-from kingbus.source.choice.inquiry import Login
+from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.monitor.restarts import RestartDetector, UnverifiedReason
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.instances import stays_closed
 from kingbus.transport.transport import Transport
 
 PROBE_RPC_METHOD: Final = "reach"
 SOURCE_SILENCE_SECONDS_MAX: Final = 1.5 * HEARTBEAT_SECONDS
-LEADER_CHECK_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
+LEADER_LINK_SILENCE_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
 """After the source has been silent for this long, the leader checks whether another member has a
 better connection to the source.
 """
-DUMP_START_SECONDS_MAX: Final = 0.2
+BINLOG_DUMP_START_SECONDS_MAX: Final = 0.2
 """With semi-sync, if the binlog dump from the source takes this long to begin, the leader checks
 whether another node has a better connection to the source.
 """
@@ -45,10 +49,10 @@ PROBE_RESULT_VALID_SECONDS: Final = 2.0
 round of checks may take.
 """
 PROBE_ROUND_PAUSE_SECONDS: Final = 0.3
-REFUSED_PAUSE_SECONDS: Final = 60.0
+REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
 """The pause after a refused login, because many refused logins may lock the account."""
-_PROBE_PAUSE_SECONDS_BY_RESULT: Final[Mapping[Answer | None, float]] = {
-    "refuses": REFUSED_PAUSE_SECONDS,
+_PROBE_PAUSE_SECONDS_BY_RESULT: Final[Mapping[SourceProbeResult | None, float]] = {
+    "refuses": REFUSED_LOGIN_PAUSE_SECONDS,
     "busy": 10.0,
     "silent": 10.0,
     "frozen": 10.0,
@@ -61,7 +65,7 @@ repeated refused logins may lock the account.
 LOST_COMMITS_REASON: Final = "does not have all transactions that the relay has received"
 SUSPECT_SOURCE_REASON: Final = "has restarted read-only, and is suspect"
 _LOGGED_IN_PROBE_RESULTS: Final = frozenset({"writable", "read-only"})
-_LOSS_REASONS: Final[Mapping[Answer, str]] = {
+_LOSS_REASONS: Final[Mapping[SourceProbeResult, str]] = {
     "lacking": LOST_COMMITS_REASON,
     "unfit-stranger": "does not answer: another server is at its address",
     "locked-out": "does not accept the relay's login since its restart",
@@ -75,7 +79,7 @@ _SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {
     "restarted",
     "stranger",
 }
-_PROBE_RESULTS_FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
+_LEGACY_RESULT_BY_PROBE_RESULT: Final[Mapping[SourceProbeResult, SourceProbeResult]] = {
     "frozen": "none",
     "lacking": "none",
     "unfit-stranger": "none",
@@ -96,17 +100,17 @@ class SourceReachability:
 
     state: Literal["heard", "reached", "lost", "unknown"]
     is_read_only: bool = False
-    reached_by: tuple[str, ...] = ()
+    members_reaching_source: tuple[str, ...] = ()
     """The members that can reach the source although the leader cannot."""
     lacks: str = ""
     """Why the source counts as lost although a server answers at its address. The text completes a
     sentence that begins with "the source".
     """
-    is_unverified: bool = False
+    is_restart_unverified: bool = False
     """Whether the source answers after a restart, but the relay has not yet verified that it still
     has all transactions.
     """
-    is_unidentified: bool = False
+    is_server_identity_unknown: bool = False
     """Whether the server at a semi-sync source's address only refuses logins, so that it is unknown
     whether it is still the same server.
     """
@@ -115,7 +119,9 @@ class SourceReachability:
 UNKNOWN_REACHABILITY: Final = SourceReachability(state="unknown")
 
 
-def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> SourceReachability:
+def combine_source_probe_results(
+    answers: Mapping[str, SourceProbeResult], *, leader: str, voters: int
+) -> SourceReachability:
     """Decide whether the source is reachable or lost, from the results of the nodes' test logins so
     far, keyed by node name. Nodes without a result are not counted.
     """
@@ -133,7 +139,7 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Sour
         and not _UNVERIFIED_PROBE_RESULTS.isdisjoint(answers.values())
     )
     reached = SourceReachability(
-        state="reached", is_read_only=is_read_only, is_unverified=is_unverified
+        state="reached", is_read_only=is_read_only, is_restart_unverified=is_unverified
     )
     if leader not in gone + silent:
         is_reached = leader in alive or 2 * len(alive) > voters
@@ -146,11 +152,11 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Sour
     if 2 * len(gone) > voters:
         return SourceReachability(state="lost", lacks=_LOSS_REASONS.get(answers[leader], ""))
     if 2 * len(alive) > voters or (is_complete and (alive or silent)):
-        return replace(reached, reached_by=alive)
+        return replace(reached, members_reaching_source=alive)
     return UNKNOWN_REACHABILITY
 
 
-class SourceReach:
+class SourceReachabilityMonitor:
     """Determines whether one channel's MySQL source is alive, by having the cluster's nodes try to
     log in to it.
 
@@ -163,8 +169,8 @@ class SourceReach:
         *,
         node: RaftDriver,
         relay: ChannelLog,
-        receiver: Receiver,
-        ask_member: Callable[[int, str, float], Awaitable[Answer]],
+        receiver: BinlogReceiver,
+        ask_member: Callable[[int, str, float], Awaitable[SourceProbeResult]],
     ) -> None:
         self._node = node
         self._relay = relay
@@ -179,7 +185,7 @@ class SourceReach:
         """The cached result of the last round of test logins to the source, as (source address,
         expiry time, reachability).
         """
-        self._probe: Probe | None = None
+        self._probe: SourceLivenessProbe | None = None
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
         """The current Raft term, and the time since which this leader has had no replication
@@ -201,7 +207,7 @@ class SourceReach:
         """Return whether the receiver has recently received events or heartbeats from the
         source.
         """
-        link = self._receiver.link()
+        link = self._receiver.get_session_state()
         return link.is_running and link.silent_seconds < SOURCE_SILENCE_SECONDS_MAX
 
     @property
@@ -210,47 +216,53 @@ class SourceReach:
         decrypts the source's password.
         """
         config = self._relay.state.source_config
-        return config is not None and config.started and self._receiver.inquiry.has_key
+        return config is not None and config.started and self._receiver.inquiry.has_cluster_key
 
     @property
     def has_semi_sync(self) -> bool:
         config = self._relay.state.source_config
         return config is not None and config.semi_sync
 
-    def is_in_doubt(self) -> bool:
+    def may_have_lost_source_link(self) -> bool:
         """Return whether this leader may have lost its connection to the source, so that another
         node might be a better leader. Call this at every Raft tick.
         """
-        link, term, now = self._receiver.link(), self._node.leadership.term, trio.current_time()
+        link, term, now = (
+            self._receiver.get_session_state(),
+            self._node.leadership.term,
+            trio.current_time(),
+        )
         if link.is_running or term != self._without_dump[0]:
             self._without_dump = term, now
-        if not (link.is_running or link.unanswered) and self._has_lost_commits():
+        if not (link.is_running or link.unanswered_attempts) and self._has_lost_commits():
             # The source has lost transactions, so no other node would replicate from it either.
             # Keep this leader, because a Raft election would only delay the failover.
             return False
-        is_late = self.has_semi_sync and now > self._without_dump[1] + DUMP_START_SECONDS_MAX
+        is_late = self.has_semi_sync and now > self._without_dump[1] + BINLOG_DUMP_START_SECONDS_MAX
         return bool(term) and (
-            is_late or link.unanswered > 0 or link.silent_seconds >= LEADER_CHECK_SECONDS
+            is_late
+            or link.unanswered_attempts > 0
+            or link.silent_seconds >= LEADER_LINK_SILENCE_SECONDS
         )
 
-    async def access(self, seconds: float) -> Access:
+    async def measure_source_access(self, seconds: float) -> SourceAccessLevel:
         """Measure how well this node can reach the MySQL source within `seconds`, so that the
         best-connected node can lead. The levels are no contact, a server greeting, a successful
         login, and an already open session.
         """
         if self._has_live_binlog_dump():
-            return Access.SESSION
-        if self._receiver.link().is_refused:
-            return Access.GREETING
+            return SourceAccessLevel.SESSION
+        if self._receiver.get_session_state().is_refused:
+            return SourceAccessLevel.GREETING
         recent = self._recent_probe(seconds)
         probe = recent or self._begin_probe()
         if probe is None:
-            return Access.NONE
+            return SourceAccessLevel.NONE
         with trio.move_on_after(seconds):
             await probe.ended.wait()
         if probe.has_session or self._has_live_binlog_dump():
-            return Access.SESSION
-        link, leads = self._receiver.link(), self._node.leadership.is_ready
+            return SourceAccessLevel.SESSION
+        link, leads = self._receiver.get_session_state(), self._node.leadership.is_ready
         is_greeted = (
             probe.answer in _SOURCE_ALIVE_PROBE_RESULTS
             if probe.answer
@@ -260,19 +272,25 @@ class SourceReach:
         # firewall dropped its state. Rate the leader below a successful login, so that a node with
         # a working connection is preferred.
         if leads and probe.is_spare_silent:
-            return Access.GREETING if is_greeted else Access.NONE
+            return SourceAccessLevel.GREETING if is_greeted else SourceAccessLevel.NONE
         if probe.answer in _LOGGED_IN_PROBE_RESULTS:
-            return Access.LOGIN
+            return SourceAccessLevel.LOGIN
         if leads and not link.failures and probe.progress.is_connected and probe.answer != "none":
             # The leader cannot query its idle connection once replication has taken that connection
             # over. Count the leader as logged in if replication is about to begin, or is only
             # waiting while the source writes a large transaction.
             is_waiting = link.is_running and is_greeted
-            if is_waiting or link.silent_seconds < LEADER_CHECK_SECONDS:
-                return Access.LOGIN
-        return Access.GREETING if is_greeted and (leads or not recent) else Access.NONE
+            if is_waiting or link.silent_seconds < LEADER_LINK_SILENCE_SECONDS:
+                return SourceAccessLevel.LOGIN
+        return (
+            SourceAccessLevel.GREETING
+            if is_greeted and (leads or not recent)
+            else SourceAccessLevel.NONE
+        )
 
-    async def measure_old_member_access(self, member_id: int, seconds: float) -> Access:
+    async def measure_legacy_node_source_access(
+        self, member_id: int, seconds: float
+    ) -> SourceAccessLevel:
         """Measure whether another node, which runs an earlier kingbus version, can log in to the
         source.
         """
@@ -284,13 +302,17 @@ class SourceReach:
             # The source has refused this node's login, so do not ask a node of an older kingbus
             # version to try. That node would repeat the refused login at every request, which could
             # lock the account.
-            return Access.NONE
+            return SourceAccessLevel.NONE
         answer = await self._ask_member(member_id, self._source_address(), seconds)
-        return Access.LOGIN if answer in _LOGGED_IN_PROBE_RESULTS else Access.NONE
+        return (
+            SourceAccessLevel.LOGIN
+            if answer in _LOGGED_IN_PROBE_RESULTS
+            else SourceAccessLevel.NONE
+        )
 
     def _has_live_binlog_dump(self) -> bool:
-        link = self._receiver.link()
-        return link.is_running and link.silent_seconds < LEADER_CHECK_SECONDS
+        link = self._receiver.get_session_state()
+        return link.is_running and link.silent_seconds < LEADER_LINK_SILENCE_SECONDS
 
     def _has_lost_commits(self) -> bool:
         choice = self._relay.state.choice
@@ -298,7 +320,7 @@ class SourceReach:
 
     def _cached_reachability(self) -> SourceReachability | None:
         if self.is_source_sending():
-            self._last, is_read_only = None, self._receiver.link().read_only
+            self._last, is_read_only = None, self._receiver.get_session_state().read_only
             if is_read_only and stays_closed(self._relay.state.choice):
                 return SourceReachability(
                     state="lost", is_read_only=True, lacks=SUSPECT_SOURCE_REASON
@@ -327,11 +349,11 @@ class SourceReach:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             try:
-                await self._run_rounds()
+                await self._run_source_probe_rounds()
             finally:
                 self._nursery = None
 
-    async def _run_rounds(self) -> None:
+    async def _run_source_probe_rounds(self) -> None:
         while True:
             await self._wanted.wait()
             address = self._source_address()
@@ -357,7 +379,7 @@ class SourceReach:
         voters = [member for member in self._node.cluster if not member.learner]
         own_id, seconds = self._node.status().member_id, self._probe_timeout_seconds()
         leader = next((member.name for member in voters if member.id == own_id), "")
-        answers: dict[str, Answer] = {}
+        answers: dict[str, SourceProbeResult] = {}
 
         async def ask(member_id: int, name: str) -> None:
             if member_id == own_id:
@@ -366,37 +388,45 @@ class SourceReach:
                 answers[name] = await self._ask_member(
                     member_id, address, seconds + PROBE_ROUND_TRIP_SECONDS
                 )
-            if answers[name] == "stranger" and self._receiver.link().is_rejecting:
+            if (
+                answers[name] == "stranger"
+                and self._receiver.get_session_state().is_server_rejected
+            ):
                 answers[name] = "unfit-stranger"
-            if reach_of(answers, leader=leader, voters=len(voters)) is not UNKNOWN_REACHABILITY:
+            if (
+                combine_source_probe_results(answers, leader=leader, voters=len(voters))
+                is not UNKNOWN_REACHABILITY
+            ):
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             for member in voters:
                 nursery.start_soon(ask, member.id, member.name)
-        found = reach_of(answers, leader=leader, voters=len(voters))
+        found = combine_source_probe_results(answers, leader=leader, voters=len(voters))
         if found.state == "reached" and "writable" not in answers.values():
             # No node saw the source as writable, and a busy or refusing source does not report
             # read_only. Fall back to the value that the replication connection last saw.
-            was_read_only = self._receiver.link().read_only
+            was_read_only = self._receiver.get_session_state().read_only
             found = replace(found, is_read_only=found.is_read_only or was_read_only)
         doubts = _UNVERIFIED_PROBE_RESULTS.intersection(answers.values())
-        is_idle = not self.is_replication_enabled or self._receiver.link().has_error
+        is_idle = not self.is_replication_enabled or self._receiver.get_session_state().has_error
         if is_idle and not self.has_semi_sync and doubts == {"restarted"}:
             # The source has restarted and its GTIDs look complete. Report it as verified, because
             # replication is not running and so will not compare the transactions, and because
             # without semi-sync applications need not wait for the relay.
-            found = replace(found, is_unverified=False)
+            found = replace(found, is_restart_unverified=False)
         if answers.get(leader) in _REFUSED_PROBE_RESULTS or _REFUSED_PROBE_RESULTS.issuperset(
             answers.values()
         ):
             is_unidentified = self.has_semi_sync and "writable" not in answers.values()
-            return replace(found, is_unidentified=is_unidentified), REFUSED_PAUSE_SECONDS
+            return replace(
+                found, is_server_identity_unknown=is_unidentified
+            ), REFUSED_LOGIN_PAUSE_SECONDS
         return found, PROBE_ROUND_PAUSE_SECONDS if answers.get(
             leader
         ) in _SOURCE_LOST_PROBE_RESULTS else 1.0
 
-    async def probe(self, address: str) -> Answer:
+    async def probe(self, address: str) -> SourceProbeResult:
         """Check from this node whether the MySQL source at `address` is alive. Return `unknown` if
         this node's configuration names a different source.
         """
@@ -406,9 +436,9 @@ class SourceReach:
         await probe.ended.wait()
         if probe.answer in _LOGGED_IN_PROBE_RESULTS:
             self._receiver.reconnect_if_source_was_down()
-        return probe.finding()
+        return probe.result_after_restart_check()
 
-    def _last_probe(self) -> Probe | None:
+    def _last_probe(self) -> SourceLivenessProbe | None:
         """Return this node's latest check of the source, or None if the source or its configuration
         has changed since.
         """
@@ -420,7 +450,7 @@ class SourceReach:
             return None
         return probe
 
-    def _recent_probe(self, seconds: float) -> Probe | None:
+    def _recent_probe(self, seconds: float) -> SourceLivenessProbe | None:
         """Return this node's previous liveness check of the source if its result should be reused,
         and otherwise None.
 
@@ -440,7 +470,7 @@ class SourceReach:
         )
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
-    def _begin_probe(self) -> Probe | None:
+    def _begin_probe(self) -> SourceLivenessProbe | None:
         """Return this node's running check of the source, or start one. Return None if this node
         cannot try to log in.
         """
@@ -451,11 +481,14 @@ class SourceReach:
         )
         if config is None or self._nursery is None:
             return None
-        if not (address and self._receiver.inquiry.has_key):
+        if not (address and self._receiver.inquiry.has_cluster_key):
             return None
         if last is None or last.ended.is_set():
-            self._probe = Probe(
-                self._receiver, self._restarts, Login(config=config, address=address), last
+            self._probe = SourceLivenessProbe(
+                self._receiver,
+                self._restarts,
+                SourceLoginParameters(config=config, address=address),
+                last,
             )
             self._nursery.start_soon(self._probe.run)
         return self._probe
@@ -465,14 +498,18 @@ class SourceProbeRpc:
     """Sends and handles the node-to-node call in which the leader asks another node whether that
     node can reach the MySQL source.
 
-    `of` returns the `SourceReach` for a channel's name.
+    `of` returns the `SourceReachabilityMonitor` for a channel's name.
     """
 
-    def __init__(self, transport: Transport, of: Callable[[str], SourceReach]) -> None:
+    def __init__(
+        self, transport: Transport, of: Callable[[str], SourceReachabilityMonitor]
+    ) -> None:
         self._transport = transport
         self._of = of
 
-    async def ask(self, channel: str, member_id: int, address: str, seconds: float) -> Answer:
+    async def ask(
+        self, channel: str, member_id: int, address: str, seconds: float
+    ) -> SourceProbeResult:
         body = json.dumps({"channel": channel, "address": address, "knows_frozen": True}).encode()
         try:
             reply = await self._transport.call(
@@ -481,12 +518,16 @@ class SourceProbeRpc:
         except KingbusError:
             return "unknown"
         answer = reply.body.decode(errors="replace") if reply.status == 200 else ""
-        return cast("Answer", answer) if answer in get_args(Answer) else "unknown"
+        return (
+            cast("SourceProbeResult", answer)
+            if answer in get_args(SourceProbeResult)
+            else "unknown"
+        )
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         question = json.loads(body)
         answer = await self._of(question["channel"]).probe(question["address"])
         # Translate the result for a leader that runs kingbus 0.3.0, which knows fewer results.
         if not question.get("knows_frozen"):
-            return _PROBE_RESULTS_FOR_OLD_LEADERS.get(answer, answer).encode()
+            return _LEGACY_RESULT_BY_PROBE_RESULT.get(answer, answer).encode()
         return answer.encode()

@@ -36,23 +36,23 @@ from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.group import OUTSIDE_GROUP_REASON, candidate_source_addresses
 from kingbus.servers.server_info import POSITION_MODE, SourceInfo
 from kingbus.source.choice.candidates import login_timeout_seconds
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
-    Context,
-    Decision,
     OldSourceReport,
+    SourceDecision,
+    SourceDecisionContext,
     find_possibly_errant_gtids,
 )
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.inquiry import ExaminationResult, Login
+from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
 from kingbus.source.choice.records import ChoiceChangedError, derive_source_choice
 from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
-from kingbus.source.receiver import Receiver
-from kingbus.state.choice import decode_optional_gtid_set, encoded
+from kingbus.source.receiver import BinlogReceiver
+from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SWITCHED
-from kingbus.texts import escape_and_truncate, instance_seed_command, quote_shell_word
+from kingbus.texts import escape_and_truncate, format_instance_seed_command, quote_shell_word
 
 _log = get_logger("admin")
 
@@ -84,8 +84,10 @@ OLD_SOURCE_IDLE_SECONDS: Final = 1.0
 long.
 """
 _POLL_SECONDS: Final = 0.05
-_ACTIVE_PROMOTION_STATES: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED})
-_TRANSIENT_CODES: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
+_IN_PROGRESS_PROMOTION_STATES: Final = frozenset({PROMOTION_BEGUN, PROMOTION_SWITCHED})
+_RETRYABLE_FAILOVER_REFUSALS: Final = frozenset(
+    {SourceDecisionCode.UNDRAINED, SourceDecisionCode.LAGGING, SourceDecisionCode.UNCOMPARED}
+)
 
 
 class SourceFailover:
@@ -99,26 +101,28 @@ class SourceFailover:
         self,
         *,
         relay: ChannelLog,
-        receiver: Receiver,
+        receiver: BinlogReceiver,
         propose: Callable[[Command], Awaitable[None]],
     ) -> None:
         self._relay = relay
         self._receiver = receiver
         self._propose = propose
 
-    async def compare(
+    async def evaluate_failover_candidates(
         self, stored: SourceConfig, password: str, request: schema.CompareCandidates
-    ) -> list[Judgement]:
+    ) -> list[PromotionAssessment]:
         """Predict the outcome of a failover to each stored candidate, or only to `request.to`."""
         context = _build_failover_context(request)
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
-            _login(stored, password, each, request, is_trusted=request.send_password)
+            _build_candidate_login(
+                stored, password, each, request, is_trusted=request.send_password
+            )
             for each in ([request.to] if request.to else addresses)
         ]
         if request.to and not request.accept_loss:
-            context = await self._add_other_servers(logins[0], context)
-        return await self._receiver.candidates.compare(logins, context)
+            context = await self._query_other_servers_gtids(logins[0], context)
+        return await self._receiver.candidates.rank_failover_candidates(logins, context)
 
     async def fail_over(
         self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""
@@ -150,7 +154,7 @@ class SourceFailover:
             )
         # Allow sending the source's password to this server, because an operator who names a server
         # as the source trusts it.
-        login = _login(stored, password, address, request, is_trusted=True)
+        login = _build_candidate_login(stored, password, address, request, is_trusted=True)
         context = _build_failover_context(request)
         examined = await self._examine_candidate(login, context)
         if self._already_replicates_from(stored, examined):
@@ -158,12 +162,12 @@ class SourceFailover:
                 f"no failover is needed: the cluster already pulls from {address}",
                 code=ALREADY_SOURCE,
             )
-        _check_no_promotion_conflict(examined.known.choice, address, request)
-        _raise_unless_tolerated(examined.decision, _TRANSIENT_CODES)
-        first = await self._add_other_servers(login, context)
+        _check_no_promotion_conflict(examined.relay_source_state.choice, address, request)
+        _raise_if_candidate_refused(examined.decision, _RETRYABLE_FAILOVER_REFUSALS)
+        first = await self._query_other_servers_gtids(login, context)
         if not request.accept_loss:
             await self._drain_old_source(login, first)
-        with self._receiver.held():
+        with self._receiver.suspend_replication():
             mark = await self._wait_for_receiver(stored)
             last = await self._requery_old_source(login, first)
             examined = await self._wait_for_candidate_catch_up(
@@ -180,12 +184,14 @@ class SourceFailover:
                     "meanwhile by another request"
                 )
             await self._receiver.records.settle(info.server_uuid)
-            _check_no_promotion_conflict(examined.known.choice, address, request)
+            _check_no_promotion_conflict(examined.relay_source_state.choice, address, request)
             # Record the new source with a compare-and-set on the `SourceChoice` record. The write
             # fails if that record has changed since the check above, for example because an
             # operator cancelled the promotion.
             try:
-                await self._receiver.records.choose(_build_source_choice(examined, request))
+                await self._receiver.records.store_source_choice(
+                    _build_source_choice(examined, request)
+                )
             except ChoiceChangedError as error:
                 raise UnavailableError(str(error), hint="repeating is safe") from error
             config = copy_with_addresses(
@@ -201,18 +207,18 @@ class SourceFailover:
                 f"the old source {before.address} may have confirmed commits to clients that the "
                 f"relay never received: {loss}"
             )
-        if left_out := self._relay.state.left_out.subtract(
+        if left_out := self._relay.state.gtids_skipped_by_recovery.subtract(
             decode_optional_gtid_set(before.left_out)
         ):
             notes.append(
                 f"the new source {address} was restored without "
                 f"{escape_and_truncate(str(left_out), 500)}. Replicas that have applied these "
                 "transactions have different rows although their GTID sets are equal: rebuild "
-                f"them with `{instance_seed_command()} --from {quote_shell_word(address)}`"
+                f"them with `{format_instance_seed_command()} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self._wait_for_first_event(address, answer_at)
 
-    def _already_replicates_from(self, stored: SourceConfig, examined: ExaminationResult) -> bool:
+    def _already_replicates_from(self, stored: SourceConfig, examined: ServerExamination) -> bool:
         """Return whether the relay already replicates from this server, so that a failover to it
         would change nothing.
         """
@@ -221,9 +227,14 @@ class SourceFailover:
         if not is_stored or status.status != "running":
             return False
         info = examined.report.info
-        return info is None or examined.known.choice.server_uuid in {"", info.server_uuid.lower()}
+        return info is None or examined.relay_source_state.choice.server_uuid in {
+            "",
+            info.server_uuid.lower(),
+        }
 
-    async def _add_other_servers(self, login: Login, context: Context) -> Context:
+    async def _query_other_servers_gtids(
+        self, login: SourceLoginParameters, context: SourceDecisionContext
+    ) -> SourceDecisionContext:
         """Before a failover, query the GTID sets of the old source and of the other configured
         servers, and return `context` with them. They show whether the failover would leave
         transactions behind.
@@ -243,13 +254,13 @@ class SourceFailover:
                 nursery.cancel_scope.cancel()
         return replace(context, former=former, others=tuple(others))
 
-    async def _query_old_source(self, login: Login) -> OldSourceReport:
+    async def _query_old_source(self, login: SourceLoginParameters) -> OldSourceReport:
         """Before a failover, query the old source's executed GTIDs.
 
         If the query fails, the report instead says whether the old source may still be alive,
         judging by the relay's existing replication connection to it.
         """
-        receiver, link = self._receiver, self._receiver.link()
+        receiver, link = self._receiver, self._receiver.get_session_state()
         seconds = SOURCE_LOST_AFTER_SECONDS
         if not (link.is_running or link.failures):
             # Allow more time for the login to the old source if the relay has not tried to
@@ -280,11 +291,15 @@ class SourceFailover:
                     return OldSourceReport(address=login.address, info=info)
             finally:
                 nursery.cancel_scope.cancel()
-        link = receiver.link()
+        link = receiver.get_session_state()
         if link.is_running and link.silent_seconds < SOURCE_LOST_AFTER_SECONDS:
-            doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
-            return OldSourceReport(address=login.address, doubt=doubt)
-        return OldSourceReport(address=login.address, doubt=refusal)
+            doubt = (
+                ""
+                if link.has_recent_idle_heartbeat
+                else refusal or f"{login.address} is still sending some"
+            )
+            return OldSourceReport(address=login.address, unknown_state_reason=doubt)
+        return OldSourceReport(address=login.address, unknown_state_reason=refusal)
 
     async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
         """Cancel the query of the old source (`scope`) once its replication stream has sent nothing
@@ -294,11 +309,13 @@ class SourceFailover:
         time for a frozen source.
         """
         await trio.sleep(SILENT_SOURCE_LOGIN_SECONDS)
-        while self._receiver.link().silent_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
+        while self._receiver.get_session_state().silent_seconds < SOURCE_LOST_AFTER_SECONDS:  # noqa: ASYNC110 - no event
             await trio.sleep(_POLL_SECONDS)
         scope.cancel()
 
-    async def _requery_old_source(self, login: Login, context: Context) -> Context:
+    async def _requery_old_source(
+        self, login: SourceLoginParameters, context: SourceDecisionContext
+    ) -> SourceDecisionContext:
         """Query the old source again during a failover if it answered before, to see whether it is
         still being written to. Return the updated context.
         """
@@ -313,7 +330,9 @@ class SourceFailover:
         )
         return replace(context, former=replace(now, is_written_to=is_written_to))
 
-    async def _drain_old_source(self, login: Login, context: Context) -> None:
+    async def _drain_old_source(
+        self, login: SourceLoginParameters, context: SourceDecisionContext
+    ) -> None:
         """Wait briefly until the old source has no transactions that a failover would leave behind.
 
         Raises SourceRefusedError or ConflictError if such transactions remain.
@@ -322,10 +341,10 @@ class SourceFailover:
         if former is not None and former.info is not None and not former.info.read_only:
             await trio.sleep(OLD_SOURCE_IDLE_SECONDS)
             context = await self._requery_old_source(login, context)
-        while former is not None and (former.info or former.doubt or context.others):
+        while former is not None and (former.info or former.unknown_state_reason or context.others):
             decision = (await self._examine_candidate(login, context)).decision
-            if decision.code != Code.UNDRAINED:
-                _raise_unless_tolerated(decision, _TRANSIENT_CODES)
+            if decision.code != SourceDecisionCode.UNDRAINED:
+                _raise_if_candidate_refused(decision, _RETRYABLE_FAILOVER_REFUSALS)
                 return
             if not login.config.started:
                 raise ConflictError(
@@ -359,10 +378,12 @@ class SourceFailover:
             else []
         )
 
-    async def _examine_candidate(self, login: Login, context: Context) -> ExaminationResult:
+    async def _examine_candidate(
+        self, login: SourceLoginParameters, context: SourceDecisionContext
+    ) -> ServerExamination:
         try:
             with trio.fail_after(CANDIDATE_CHECK_SECONDS_MAX):
-                return await self._receiver.candidates.examine(login, context, waits=False)
+                return await self._receiver.candidates.examine_server(login, context, waits=False)
         except trio.TooSlowError:
             raise SourceRefusedError(
                 f"{login.address} did not answer within {CANDIDATE_CHECK_SECONDS_MAX:.0f} s",
@@ -395,8 +416,8 @@ class SourceFailover:
         return self._relay.state.source_config
 
     async def _wait_for_candidate_catch_up(
-        self, login: Login, context: Context
-    ) -> ExaminationResult:
+        self, login: SourceLoginParameters, context: SourceDecisionContext
+    ) -> ServerExamination:
         """Wait until the new source has every transaction that the relay has, while replication
         from the old source is paused.
         """
@@ -404,12 +425,12 @@ class SourceFailover:
         while True:
             examined = await self._examine_candidate(login, context)
             decision, info = examined.decision, examined.report.info
-            if decision.pulls:
+            if decision.allows_replication:
                 return examined
             if (
-                decision.code == Code.UNCOMPARED
+                decision.code == SourceDecisionCode.UNCOMPARED
                 and info is not None
-                and not find_possibly_errant_gtids(examined.known, info)
+                and not find_possibly_errant_gtids(examined.relay_source_state, info)
             ):
                 # Accept the new source although comparing its binary log with the relay's has not
                 # finished. This is safe, because the comparison is repeated before replication
@@ -419,9 +440,10 @@ class SourceFailover:
             # old source and replicates through the relay. The relay is paused, so it cannot deliver
             # them.
             is_late = trio.current_time() >= give_up_at or (
-                decision.code == Code.UNDRAINED and examined.report.is_attached
+                decision.code == SourceDecisionCode.UNDRAINED
+                and examined.report.replicates_from_relay
             )
-            _raise_unless_tolerated(decision, () if is_late else _TRANSIENT_CODES)
+            _raise_if_candidate_refused(decision, () if is_late else _RETRYABLE_FAILOVER_REFUSALS)
             await trio.sleep(_POLL_SECONDS)
 
     async def _wait_for_first_event(self, address: str, answer_at: float) -> list[str]:
@@ -442,29 +464,31 @@ class SourceFailover:
         ]
 
 
-def _login(
+def _build_candidate_login(
     stored: SourceConfig,
     password: str,
     address: str,
     request: schema.Accepting,
     *,
     is_trusted: bool,
-) -> Login:
+) -> SourceLoginParameters:
     try:
         accepted = GtidSet.parse(request.accept_errant)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"accept_errant must be a GTID set: {error}") from None
-    return Login(
+    return SourceLoginParameters(
         config=stored,
         address=address,
         password=Secret(password),
-        accepted=accepted,
+        accepted_errant_gtids=accepted,
         is_trusted=is_trusted,
     )
 
 
-def _build_failover_context(request: schema.Accepting) -> Context:
-    return Context(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
+def _build_failover_context(request: schema.Accepting) -> SourceDecisionContext:
+    return SourceDecisionContext(
+        is_failover=True, is_operator=True, accepts_unverified_history=request.accept_unproven
+    )
 
 
 def _check_no_promotion_conflict(
@@ -475,7 +499,7 @@ def _check_no_promotion_conflict(
     """
     record = choice.promotion
     if request.promotion and (
-        record.id != request.promotion or record.state not in _ACTIVE_PROMOTION_STATES
+        record.id != request.promotion or record.state not in _IN_PROGRESS_PROMOTION_STATES
     ):
         raise ConflictError(
             "the failover was cancelled, because the promotion was called off by another request",
@@ -487,19 +511,23 @@ def _check_no_promotion_conflict(
         raise open_promotion_error(record)
 
 
-def _raise_unless_tolerated(decision: Decision, codes: Iterable[Code]) -> None:
-    if not decision.pulls and decision.code not in codes:
+def _raise_if_candidate_refused(
+    decision: SourceDecision, codes: Iterable[SourceDecisionCode]
+) -> None:
+    if not decision.allows_replication and decision.code not in codes:
         raise SourceRefusedError(decision.text, hint=decision.hint)
 
 
-def _build_source_choice(examined: ExaminationResult, request: schema.Accepting) -> SourceChoice:
+def _build_source_choice(examined: ServerExamination, request: schema.Accepting) -> SourceChoice:
     """Build the `SourceChoice` record that makes the examined server the new source. Because an
     operator named the server, it is chosen even if it was the source before an earlier failover.
     """
-    named = Decision(action="change", code=Code.FAILOVER)
-    choice = derive_source_choice(examined.known, examined.report, named)
-    choice.accepted = encoded(examined.known.accepted)
-    choice.unproven_at = examined.known.executed.count() if request.accept_unproven else 0
+    named = SourceDecision(action="change", code=SourceDecisionCode.FAILOVER)
+    choice = derive_source_choice(examined.relay_source_state, examined.report, named)
+    choice.accepted = encode_optional_gtid_set(examined.relay_source_state.accepted_errant_gtids)
+    choice.unproven_at = (
+        examined.relay_source_state.executed.count() if request.accept_unproven else 0
+    )
     return choice
 
 
@@ -537,7 +565,7 @@ def _promotion_advice(address: str, info: SourceInfo) -> list[str]:
     """Return advice for the operator if the new source is read-only or has left its replication
     group.
     """
-    if info.group is not None and info.group.is_outside:
+    if info.group is not None and info.group.is_writable_outside_group:
         return [
             (
                 f"{address}: {OUTSIDE_GROUP_REASON}. The relay follows only this server, not its "

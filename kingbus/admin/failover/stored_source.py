@@ -20,9 +20,9 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret, SecretError
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
 
 _log = get_logger("admin")
@@ -41,9 +41,9 @@ class StoredSource:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channel: int,
-        receiver: Receiver,
+        receiver: BinlogReceiver,
         keys: KeyDistribution,
     ) -> None:
         self._node = node
@@ -101,9 +101,11 @@ class StoredSource:
         getattr(command, kind).channel = self._channel
         await propose(self._node, self._relays.state, command)
 
-    async def seal(self, config: SourceConfig, password: str) -> None:
+    async def encrypt_password_into_config(self, config: SourceConfig, password: str) -> None:
         """Put the password into the configuration, encrypted with the cluster key."""
-        config.password.CopyFrom((await self._keys.wait()).seal(password, SOURCE_PASSWORD_PURPOSE))
+        config.password.CopyFrom(
+            (await self._keys.wait_for_cluster_key()).seal(password, SOURCE_PASSWORD_PURPOSE)
+        )
 
     @LeaderRoute(
         "PUT",
@@ -112,7 +114,7 @@ class StoredSource:
         summary="Change the password for the source",
         description="The leader first tests the new password on the current source. If the "
         "source refuses it, the saved password is kept. Replication is not interrupted.",
-        failures=(*CHANGE_ERROR_STATUSES, 502),
+        error_statuses=(*CHANGE_ERROR_STATUSES, 502),
         dials=(),
     )
     async def change_password(self, request: schema.SourcePassword) -> str:
@@ -141,9 +143,9 @@ class StoredSource:
         """Store the source's configuration with a new password, without interrupting
         replication.
         """
-        await self.seal(config, password)
+        await self.encrypt_password_into_config(config, password)
         config.channel = self._channel
-        self._receiver.expect(config)
+        self._receiver.expect_password_change(config)
         await self.propose(Command(source_config=config))
 
     async def reencrypt_password(self) -> None:

@@ -14,7 +14,7 @@ import trio
 from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
-from kingbus.admin.common.operation import LeaderRoute, RepeatedRequestRule
+from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule
 from kingbus.admin.failover import filtered_replicas
 from kingbus.admin.failover.stored_source import StoredSource
 from kingbus.errors import KingbusError
@@ -23,24 +23,24 @@ from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.sighting import add_binlog_evidence, read_row_loss_signs
 from kingbus.source.choice.fitness import channel_connects_to, rebuild_command
-from kingbus.source.choice.inquiry import Login
-from kingbus.source.receiver import Receiver
+from kingbus.source.choice.inquiry import SourceLoginParameters
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state import suspects
 from kingbus.state.filtered_replicas import get_table_filter_user
-from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.suspects import (
     COMPARISON_REASON_PREFIX,
-    REASON_CHARS_MAX,
+    SUSPECT_REASON_CHARS_MAX,
     ServerObservation,
-    Verification,
+    TableComparisonResult,
     describe_data_loss_risk,
     find_server_record,
 )
 from kingbus.texts import (
     escape_and_truncate,
-    instance_verify_command,
+    format_instance_verify_command,
+    format_source_reseeded_command,
     quote_shell_word,
-    source_reseeded_command,
 )
 
 SERVER_OBSERVE_SECONDS_MAX: Final = 3.0
@@ -53,7 +53,9 @@ class SuspectServerOperations:
 
     TAG = "source"
 
-    def __init__(self, *, relay: ChannelLog, receiver: Receiver, stored: StoredSource) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, receiver: BinlogReceiver, stored: StoredSource
+    ) -> None:
         self._relay = relay
         self._inquiry = receiver.inquiry
         self._records = receiver.records
@@ -62,7 +64,9 @@ class SuspectServerOperations:
     def _current_source_choice(self) -> SourceChoice:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
 
-    async def observe(self, login: Login, ours: frozenset[str]) -> None:
+    async def check_server_for_row_loss(
+        self, login: SourceLoginParameters, ours: frozenset[str]
+    ) -> None:
         """Log in to a database server with the relay's account, and record its start time, flush
         settings and replication filters, which show whether it may have lost rows.
 
@@ -73,14 +77,16 @@ class SuspectServerOperations:
             return
         with trio.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
             with closing(await self._inquiry.connect(login)) as connection:
-                signs = await connection.read(partial(read_row_loss_signs, address=login.address))
+                signs = await connection.run_queries_in_thread(
+                    partial(read_row_loss_signs, address=login.address)
+                )
                 links = [each for each in signs.links if channel_connects_to(each, ours)]
-                sighting = replace(signs, links=links).sighting()
+                sighting = replace(signs, links=links).to_server_observation()
                 if (wanted := self._build_observation_reply(sighting)).wants_binlog:
                     add = partial(
                         add_binlog_evidence, sighting=sighting, since=wanted.shutdown_since
                     )
-                    sighting = await connection.read(add)
+                    sighting = await connection.run_queries_in_thread(add)
             await self._record_observation(sighting)
 
     def _build_observation_reply(self, sighting: ServerObservation) -> replies.SightingData:
@@ -102,13 +108,15 @@ class SuspectServerOperations:
         )
 
     async def _record_observation(self, sighting: ServerObservation) -> None:
-        entries = self._records.instances()
+        entries = self._records.list_recorded_servers()
         if any(each.address == sighting.address and each.role == ROLE_SEEDING for each in entries):
             # Do not record crashes or unsafe settings of a server that is being rebuilt from a copy
             # of another server, because the copy will replace all its rows.
             return
         if self._records.can_record_row_loss:
-            await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
+            await self._records.update_source_choice(
+                partial(suspects.note_sighting, sighting=sighting)
+            )
 
     @LeaderRoute(
         "PUT",
@@ -137,12 +145,12 @@ class SuspectServerOperations:
     async def note_verification(self, request: schema.RecordVerification) -> str:
         self._check_suspects_supported()
         fields = request.model_dump(exclude={"channel"})
-        fields["difference"] = escape_and_truncate(request.difference, REASON_CHARS_MAX)
+        fields["difference"] = escape_and_truncate(request.difference, SUSPECT_REASON_CHARS_MAX)
         said: list[str] = []
-        await self._records.amend(
+        await self._records.update_source_choice(
             lambda choice: said.append(
                 suspects.record_verification_result(
-                    choice, Verification(**fields), int(time.time())
+                    choice, TableComparisonResult(**fields), int(time.time())
                 )
             )
         )
@@ -155,7 +163,7 @@ class SuspectServerOperations:
         summary="Clear the mark that a database server may have lost rows",
         description="The relay does not check that the server really has all rows; use "
         "`kingbus instance verify` for that.",
-        repeat=RepeatedRequestRule(refused=404),
+        retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def note_reseeded(self, request: schema.NameServer) -> str:
         identity = request.server_uuid.lower()
@@ -170,7 +178,9 @@ class SuspectServerOperations:
                     hint="kingbus instance list",
                 )
             if self._relay.state.choice is not None and choice.address:
-                await self._records.amend(partial(suspects.clear, identity=identity))
+                await self._records.update_source_choice(
+                    partial(suspects.clear_suspect_mark, identity=identity)
+                )
             # No source has been recorded yet, so no server can be marked as having lost rows. Only
             # the mark of a replica that receives just some tables can exist.
             else:
@@ -187,21 +197,30 @@ class SuspectServerOperations:
             )
 
 
-def suspect_server_problem(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
+def suspect_server_problem(
+    entry: DatabaseInstance, entries: Sequence[DatabaseInstance]
+) -> Problem | None:
     """Return a health problem if the source or a failover candidate may have rows that differ from
     the other servers', and otherwise None. Other replicas are not reported, because they may differ
     on purpose.
     """
     is_source = entry.role == ROLE_SOURCE
     is_candidate = entry.may_promote and entry.role != ROLE_SEEDING and not entry.is_wiped
-    if not (entry.doubt and (is_source or is_candidate)):
+    if not (entry.data_risk_reason and (is_source or is_candidate)):
         return None
-    address, vouch = entry.address, source_reseeded_command(entry.identity)
+    address, vouch = entry.address, format_source_reseeded_command(entry.identity)
     text = f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}"
-    sound = [e.address for e in entries if e.may_promote and e.role != ROLE_SEEDING and not e.doubt]
+    sound = [
+        e.address
+        for e in entries
+        if e.may_promote and e.role != ROLE_SEEDING and not e.data_risk_reason
+    ]
     is_proven = entry.suspect.startswith(COMPARISON_REASON_PREFIX)
     if not entry.suspect:
-        text = f"{'the source ' if is_source else ''}{address} may be suspect: {entry.doubt}"
+        text = (
+            f"{'the source ' if is_source else ''}{address} "
+            f"may be suspect: {entry.data_risk_reason}"
+        )
         action = "kingbus doctor --as USER"
         advice = (
             f"have that examined with a login that has REPLICATION CLIENT and REPLICATION SLAVE: "
@@ -215,17 +234,17 @@ def suspect_server_problem(entry: Instance, entries: Sequence[Instance]) -> Prob
         advice = f"to choose this server, and accept its rows as they are: `{vouch}`"
     elif is_source:
         promote = f"kingbus source failover --to {quote_shell_word(sound[0])} --promote USER"
-        verify = f"{instance_verify_command(address)} --against {quote_shell_word(sound[0])}"
+        verify = f"{format_instance_verify_command(address)} --against {quote_shell_word(sound[0])}"
         action = promote if is_proven else verify
         advice = (
             f"compare it with a replica: `{verify}`. If they differ, promote the replica: "
             f"`{promote}`. To accept the source's rows as they are: `{vouch}`"
         )
     else:
-        action = rebuild_command(entry) if is_proven else instance_verify_command(address)
+        action = rebuild_command(entry) if is_proven else format_instance_verify_command(address)
         advice = (
             "compare its rows with the source's: "
-            f"`{instance_verify_command(address)}`. If they differ, "
+            f"`{format_instance_verify_command(address)}`. If they differ, "
             f"rebuild it: `{rebuild_command(entry)}`. To accept its rows as they are: `{vouch}`"
         )
     code = "source-suspect" if is_source else "instance-suspect"

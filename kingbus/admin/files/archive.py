@@ -18,15 +18,15 @@ from kingbus.admin.common.operation import (
     LeaderCall,
     Route,
 )
-from kingbus.admin.files.file_list import FileLists
+from kingbus.admin.files.file_list import BinlogFileLister
 from kingbus.archive.errors import ArchiveError
 from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from kingbus.archive.checks import ArchiveChecks
 
-ARCHIVE_END_PATH: Final = "/internal/archive/end"
-ARCHIVE_END_CALL_SECONDS_MAX: Final = 1.0
+ARCHIVE_PROGRESS_PATH: Final = "/internal/archive/end"
+ARCHIVE_PROGRESS_CALL_SECONDS_MAX: Final = 1.0
 
 
 class ArchiveOperations:
@@ -34,7 +34,7 @@ class ArchiveOperations:
     outside the cluster.
 
     `checks` is None if no archive is configured. `attempt` sends one request to the leader, like
-    `Forwarding.attempt`.
+    `LeaderForwarding.attempt`.
     """
 
     TAG = "binlog"
@@ -49,7 +49,7 @@ class ArchiveOperations:
         self._channel = channel
         self._checks = checks
         self._attempt = attempt
-        self._lists = FileLists()
+        self._lists = BinlogFileLister()
 
     @Route(
         "GET",
@@ -71,14 +71,14 @@ class ArchiveOperations:
         if not status.archiving:
             with (
                 contextlib.suppress(KingbusError),
-                trio.move_on_after(ARCHIVE_END_CALL_SECONDS_MAX),
+                trio.move_on_after(ARCHIVE_PROGRESS_CALL_SECONDS_MAX),
             ):
-                _, end = await self._attempt("GET", ARCHIVE_END_PATH, None, wait=False)
+                _, end = await self._attempt("GET", ARCHIVE_PROGRESS_PATH, None, wait=False)
                 if isinstance(end, dict):
                     status = status.model_copy(update=end)
         return status
 
-    @LeaderCall("GET", ARCHIVE_END_PATH)
+    @LeaderCall("GET", ARCHIVE_PROGRESS_PATH)
     def end(self) -> dict[str, Any] | None:
         """Return the time and the GTID set up to which everything is archived, or None without an
         archive.
@@ -87,26 +87,30 @@ class ArchiveOperations:
         return views.describe_archive_end(archive) if archive is not None else None
 
     @Route(
-        "GET", "/archive/files", role=Role.READ, summary="The files in the archive", failures=(503,)
+        "GET",
+        "/archive/files",
+        role=Role.READ,
+        summary="The files in the archive",
+        error_statuses=(503,),
     )
     def archived(self) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
         if (archive := self._channel("").archive) is not None:
             archive.require_key()
-        return self._lists.archived(archive)
+        return self._lists.list_archived_files(archive)
 
     @Route(
         "POST",
         "/archive/verify",
         role=Role.OPERATE,
         summary="Check the binlog archive's catalogue for faults",
-        failures=(409, 503),
+        error_statuses=(409, 503),
         changes_nothing=True,
     )
     async def verify_archive(self) -> replies.ArchiveToVerifyData:
         """List the archived binlog files, with the faults that can be found without reading the
         files' contents. Raises UnavailableError if the archive cannot be reached.
         """
-        from kingbus.archive.verify import accepted_gaps
+        from kingbus.archive.verify import list_accepted_gaps
 
         try:
             files, faults = await self._require_archive_checks().files()
@@ -122,7 +126,7 @@ class ArchiveOperations:
             ],
             gaps=[
                 replies.AcceptedGapData(file=name, missing_before=gtids)
-                for name, gtids in accepted_gaps(files)
+                for name, gtids in list_accepted_gaps(files)
             ],
         )
 
@@ -131,7 +135,7 @@ class ArchiveOperations:
         "/archive/verify/file",
         role=Role.OPERATE,
         summary="Read and check a part of an archived file",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
         changes_nothing=True,
     )
     async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:

@@ -14,7 +14,7 @@ from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundErr
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -23,7 +23,7 @@ from kingbus.binlog.mariadb_gtid import is_mariadb_key
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import BackupNote, Command
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.backups import describe_backup_limit
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ class BackupOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         checks: "ArchiveChecks | None",
         backups_changed: Callable[[], Awaitable[str]] | None,
     ) -> None:
@@ -64,12 +64,12 @@ class BackupOperations:
         """
         noted, checks = sorted(self._relays.state.backups.items()), self._checks
         purged = self._relays.state.purged if checks is None else checks.purged()
-        purged = purged.subtract(self._relays.state.given_up)
+        purged = purged.subtract(self._relays.state.accepted_lost_gtids)
         for at in range(0, len(noted), BACKUPS_PER_CHUNK):
             some = noted[at : at + BACKUPS_PER_CHUNK]
-            yield await trio.to_thread.run_sync(views.backups, some, purged)
+            yield await trio.to_thread.run_sync(views.describe_backups, some, purged)
 
-    async def _with_warning(
+    async def _list_backups_with_warning(
         self, request: schema.NoteBackup, result: str
     ) -> AsyncIterator[Sequence[replies.BackupData]]:
         """Build the reply to a backup's registration: all registered backups, in batches. If the
@@ -90,7 +90,7 @@ class BackupOperations:
         summary="Register a backup",
         description="The archive then keeps every binlog file that is needed to roll the "
         "backup forward. A registered backup of the same name is replaced.",
-        reply_from=_with_warning,
+        build_reply_method=_list_backups_with_warning,
     )
     async def note(self, request: schema.NoteBackup) -> str:
         """Register a backup with its GTID set. Raises BadRequestError and ConflictError."""
@@ -124,9 +124,10 @@ class BackupOperations:
         "/backups",
         role=Role.OPERATE,
         summary="Forget a backup",
-        reply_from=list_backups,
-        repeat=RepeatedRequestRule(
-            refused=404, is_done=lambda applied, body: body["name"] not in applied.state.backups
+        build_reply_method=list_backups,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=404,
+            is_done=lambda applied, body: body["name"] not in applied.cluster_wide_state.backups,
         ),
     )
     async def forget(self, request: schema.ForgetBackup) -> str:

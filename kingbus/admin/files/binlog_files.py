@@ -18,7 +18,7 @@ from kingbus.admin.common.operation import (
     RawReply,
     Route,
 )
-from kingbus.admin.files.file_list import FileLists
+from kingbus.admin.files.file_list import BinlogFileLister
 from kingbus.mysql.errors import MySQLError
 
 # This limits the binlog events in one reply to a few megabytes. A client gets the following events
@@ -55,22 +55,22 @@ class BinlogFiles:
 
     def __init__(self, channel: Callable[[str], Channel]) -> None:
         self._channel = channel
-        self._lists = FileLists()
+        self._lists = BinlogFileLister()
 
-    @Route("GET", "/binlog/files", role=Role.READ, summary="The files held", failures=(404,))
+    @Route("GET", "/binlog/files", role=Role.READ, summary="The files held", error_statuses=(404,))
     def files(
         self, channel: ChannelName = "", *, gtids: IncludeGtidsParameter = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
         found = self._channel(channel)
-        return self._lists.held(found.relay.state, found.archive, gtids=gtids)
+        return self._lists.list_local_files(found.relay.state, found.archive, gtids=gtids)
 
     @Route(
         "GET",
         "/binlog/events",
         role=Role.REPLICATION,
         summary="List the events of a binlog file stored on this node",
-        failures=(400, 404),
-        is_large=True,
+        error_statuses=(400, 404),
+        has_large_reply=True,
     )
     async def events(
         self,
@@ -81,12 +81,12 @@ class BinlogFiles:
     ) -> list[replies.EventData]:
         """List events of a file. Raises NotFoundError, and BadRequestError for a wrong position."""
         try:
-            found = await self._channel(channel).events(file, position, 0, limit)
+            found = await self._channel(channel).list_binlog_events(file, position, 0, limit)
         except MySQLError as error:
             raise BadRequestError(error.message) from error
         if found is None:
             raise NotFoundError(f"no such file: {file}")
-        return await trio.to_thread.run_sync(views.events, found)
+        return await trio.to_thread.run_sync(views.describe_binlog_events, found)
 
     @Route(
         "GET",
@@ -96,7 +96,7 @@ class BinlogFiles:
         description="Returns at most `limit` bytes from the offset `from` on, and never more "
         f"than the last complete transaction. The header `{FILE_SIZE_HTTP_HEADER}` tells how "
         f"many bytes the file has, and `{FILE_CLOSED_HTTP_HEADER}` whether the file is closed.",
-        failures=(400, 404, 503),
+        error_statuses=(400, 404, 503),
         responses={200: {"content": {_BINARY_MEDIA_TYPE: {}}}},
     )
     async def content(
@@ -109,7 +109,7 @@ class BinlogFiles:
         """Return raw bytes of a binlog file. `offset` counts the stored bytes, so it equals the
         binlog position unless parts of the file are missing.
         """
-        chunk = await self._channel(channel).content(file, offset, limit)
+        chunk = await self._channel(channel).read_binlog_bytes(file, offset, limit)
         if chunk is None:
             raise NotFoundError(f"no such file: {file}")
         headers = {

@@ -39,7 +39,7 @@ None, its encoded GTID set if no text is cached, and whether the file is archive
 """
 
 
-class FileLists:
+class BinlogFileLister:
     """Lists the stored and the archived binlog files of one node, and caches their GTID sets as
     text.
     """
@@ -55,7 +55,7 @@ class FileLists:
         contains.
         """
 
-    async def held(
+    async def list_local_files(
         self, state: RelayState, archive: "Archiver | None", *, gtids: bool = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
         """Yield API descriptions of this node's binlog files, a few at a time and oldest first. If
@@ -74,7 +74,7 @@ class FileLists:
             # Copy the index record of the open binlog file, because it keeps changing while another
             # thread formats it.
             row = held if held.closed else copy_protobuf_message(held)
-            archived = archive.has(held) if archive is not None else None
+            archived = archive.is_file_archived(held) if archive is not None else None
             taken.append((row, known, encoded, archived))
             set_bytes += len(encoded)
             if len(taken) >= FILES_AT_ONCE or set_bytes >= GTID_SET_BYTES_PER_CHUNK:
@@ -83,7 +83,7 @@ class FileLists:
         if taken:
             yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken)
 
-    async def archived(
+    async def list_archived_files(
         self, archive: "Archiver | None"
     ) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
         """Yield the archived files in batches, oldest first."""
@@ -101,13 +101,17 @@ class FileLists:
         return [
             views.describe_archived_file(
                 file,
-                previous_gtids=self._text((file.key, "before"), file.before.copy),
-                gtids=self._text((file.key, "in it"), partial(file.after.subtract, file.before)),
+                previous_gtids=self._cached_gtid_set_text(
+                    (file.key, "before"), file.gtids_before.copy
+                ),
+                gtids=self._cached_gtid_set_text(
+                    (file.key, "in it"), partial(file.after.subtract, file.gtids_before)
+                ),
             )
             for file in files
         ]
 
-    def _text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
+    def _cached_gtid_set_text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
         known = self._archived.get(key)
         if known is not None:
             return _decompress_text(known)

@@ -16,7 +16,7 @@ from kingbus.admin.common.operation import (
     ChannelName,
     LeaderCall,
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.files.binlog_files import BinlogFiles, IncludeGtidsParameter
@@ -52,7 +52,7 @@ class PurgeOperations:
         summary="List the replicas that a purge would leave without binlog files they need",
         description="A dry run: takes the same arguments as a purge, but removes no binlog files.",
         reply=list[replies.SeenReplicaData],
-        failures=(400, 404, 503),
+        error_statuses=(400, 404, 503),
     )
     async def cut_off(
         self, to: str | None = None, before: str | None = None, channel: ChannelName = ""
@@ -71,10 +71,10 @@ class PurgeOperations:
         found = self._channel(channel)
         until = request.before_seconds if request.to is None else request.to
         lost = await self._purger.would_cut_off(until, channel=found.relay.state.channel)
-        if found.archive is not None and found.archive.status().serving:
+        if found.archive is not None and found.archive.status().serves_replicas:
             files = found.relay.state.files[:-1]
-            missing = [row.first_index for row in files if not found.archive.has(row)]
-            lost = [each for each in lost if any(at >= each.need.index for at in missing)]
+            missing = [row.first_index for row in files if not found.archive.is_file_archived(row)]
+            lost = [each for each in lost if any(at >= each.retention_need.index for at in missing)]
         return [
             views.describe_known_replica(each, channel, time.time()).model_dump() for each in lost
         ]
@@ -87,7 +87,7 @@ class PurgeOperations:
         description="Purges the binlog files before the file `to`, or last written before "
         "the time `before`, but never the open one or a file that a connected replica is "
         "reading. The reply lists the remaining files.",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def purge(
         self, request: schema.PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
@@ -116,7 +116,7 @@ class PurgeOperations:
         summary="Stop keeping binlog files for a replica that will not reconnect",
         description="The cluster no longer keeps binlog files for this replica. If the "
         "replica connects again, it is tracked again.",
-        repeat=RepeatedRequestRule(refused=404),
+        retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def forget_replica(self, request: schema.ForgetReplica, channel: str) -> str:
         number = self._channel(channel).relay.state.channel

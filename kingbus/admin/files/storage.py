@@ -20,7 +20,7 @@ from kingbus.admin.common.operation import (
     Query,
     Route,
 )
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.errors import UnavailableError as NotThereError
 from kingbus.raft.types import Entry
@@ -66,7 +66,7 @@ class StorageOperations:
         log: RaftEntryLog,
         applied: Callable[[], int],
         digest_at: Callable[[int], Awaitable[str | None]],
-        runner: Runner,
+        runner: ThreadRunner,
     ) -> None:
         self._log = log
         self._applied = applied
@@ -80,7 +80,7 @@ class StorageOperations:
         name="entries_hash",
         role=Role.READ,
         summary="Compute a hash of a range of this node's Raft log entries",
-        failures=(400, 404, 410),
+        error_statuses=(400, 404, 410),
         responses=_HTTP_410_RESPONSE_DOC,
     )
     async def hash(
@@ -131,7 +131,7 @@ class StorageOperations:
         "/storage/state",
         role=Role.READ,
         summary="Compute a hash of this node's replicated state at a Raft log index",
-        failures=(400, 404, 410, 503),
+        error_statuses=(400, 404, 410, 503),
         responses=_HTTP_410_RESPONSE_DOC,
     )
     async def state(self, index: _RaftIndexParameter) -> replies.StateHashData:
@@ -155,10 +155,10 @@ class StorageOperations:
         "/storage/entries",
         role=Role.ADMIN,
         summary="Read Raft log entries from this node, to repair another node",
-        failures=(400, 404, 409, 410),
+        error_statuses=(400, 404, 409, 410),
         responses=_HTTP_410_RESPONSE_DOC,
         changes_nothing=True,
-        is_large=True,
+        has_large_reply=True,
     )
     async def entries(self, request: schema.ReadEntries) -> list[replies.EntryData]:
         """Return Raft log entries for the repair of another node: as many of the requested entries
@@ -168,7 +168,7 @@ class StorageOperations:
         self._check_entry_range_stored(first, stop - 1, self._log.last_index())
         async with self._one:
             try:
-                return await self._runner(self._read, first, stop)
+                return await self._runner(self._read_raft_entries, first, stop)
             except StorageError as error:
                 raise ConflictError(
                     f"this node's own log is damaged at the requested Raft entries: {error}"
@@ -176,7 +176,7 @@ class StorageOperations:
             except (CompactedError, NotThereError):
                 raise GoneError(f"Raft log entry {first} is no longer in this node's log") from None
 
-    def _read(self, first: int, stop: int) -> list[replies.EntryData]:
+    def _read_raft_entries(self, first: int, stop: int) -> list[replies.EntryData]:
         return [
             replies.EntryData(
                 index=entry.index,

@@ -24,16 +24,16 @@ import trio
 
 from kingbus import metrics
 from kingbus.accounts.roles import (
-    ADMIN_TOKEN,
+    ADMIN_TOKEN_CALLER,
     ANONYMOUS_CALLER,
     CALLER_WITHOUT_AUTH,
-    READ_TOKEN,
+    READ_TOKEN_CALLER,
     Caller,
     Role,
 )
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError
 from kingbus.admin.api.portable_json import fault_of_body
-from kingbus.admin.common.audit import CONNECTING_CHANGE_STARTED, Audit
+from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditLogWriter
 from kingbus.admin.http.audit_details import (
     format_audit_details,
     user_name_fields_for_path,
@@ -105,11 +105,11 @@ class AccessSettings:
     token: Secret | None = None
     read_token: Secret | None = None
     hosts: frozenset[str] | None = None
-    is_open: bool | None = None
+    skips_authentication: bool | None = None
     """Whether the admin API accepts every request without credentials. None means that it does if
     no token is configured.
     """
-    of_cluster: Callable[[], Awaitable[Authentication]] | None = None
+    get_cluster_auth_settings: Callable[[], Awaitable[Authentication]] | None = None
     """Returns the cluster's authentication settings, which apply if this node itself requires
     none.
     """
@@ -117,7 +117,9 @@ class AccessSettings:
     @property
     def allows_anonymous(self) -> bool:
         """Whether this node's own configuration requires neither token nor account."""
-        return self.token is None if self.is_open is None else self.is_open
+        return (
+            self.token is None if self.skips_authentication is None else self.skips_authentication
+        )
 
     def browser_refusal_reason(
         self, headers: dict[bytes, bytes], *, is_front_page: bool = False
@@ -138,9 +140,12 @@ class AccessSettings:
             )
         return ""
 
-    def holder(self, token: bytes) -> Caller | None:
+    def caller_for_token(self, token: bytes) -> Caller | None:
         """Return the caller that this token stands for, or None for an unknown token."""
-        for known, caller in ((self.token, ADMIN_TOKEN), (self.read_token, READ_TOKEN)):
+        for known, caller in (
+            (self.token, ADMIN_TOKEN_CALLER),
+            (self.read_token, READ_TOKEN_CALLER),
+        ):
             if known is not None and _matches_token(token, known):
                 return caller
         return None
@@ -179,7 +184,7 @@ def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
     return agent.startswith(b"Mozilla/") and b"PowerShell/" not in agent
 
 
-def _reject_dialing_browser_link(
+def _reject_browser_connect_request(
     rule: AccessRule | None, query: bytes, headers: dict[bytes, bytes]
 ) -> None:
     """Refuse a browser's GET request that names a server to connect to, because anybody can craft a
@@ -233,7 +238,7 @@ class AccessMiddleware:
         *,
         rules: AccessRuleTable | None = None,
         logins: Logins | None = None,
-        audit: Audit | None = None,
+        audit: AuditLogWriter | None = None,
     ) -> None:
         self._app = app
         self._access = access
@@ -309,7 +314,7 @@ class AccessMiddleware:
         try:
             if not is_open:
                 _check_rights(caller, scope, rule, body)
-            _reject_dialing_browser_link(rule, asked["query_string"], headers)
+            _reject_browser_connect_request(rule, asked["query_string"], headers)
             _check_body_is_portable_json(body)
         except AdminError as refusal:
             if note is not None:
@@ -379,7 +384,7 @@ class AccessMiddleware:
         """Add a change to the audit log, before the reply is sent."""
         if self._audit is not None:
             action = f"{scope['method']} {scope['path']}"
-            await self._audit.note(
+            await self._audit.record_request(
                 who=who,
                 address=_client_host(scope),
                 action=action,
@@ -403,7 +408,7 @@ async def _perform_with_audit(
         # make the request fail or hang.
         note = partial(note, is_limited=False)
         await (
-            note(refusal=CONNECTING_CHANGE_STARTED, replicate=False)
+            note(refusal=REQUEST_STARTED_AUDIT_TEXT, replicate=False)
             if rule.changes
             else note(refusal="")
         )
@@ -442,7 +447,7 @@ def _error_message_in_reply(reply: Iterable[Message]) -> str:
 
 def _check_rights(caller: Caller, scope: AsgiScope, rule: AccessRule | None, body: bytes) -> None:
     _check_role(caller, scope["method"], rule)
-    if caller.is_filtered and not (rule is not None and rule.of_no_table):
+    if caller.has_table_filter and not (rule is not None and rule.reveals_no_table_data):
         raise ForbiddenError(
             f"user {caller.name} may see only its --tables, but this request could show other "
             "tables",
@@ -458,7 +463,7 @@ def _check_body_is_portable_json(body: bytes) -> None:
 
 
 def _check_role(caller: Caller, method: str, rule: AccessRule | None) -> None:
-    if caller is READ_TOKEN and method not in READ_ONLY_HTTP_METHODS:
+    if caller is READ_TOKEN_CALLER and method not in READ_ONLY_HTTP_METHODS:
         raise ForbiddenError(
             "this token may only read, so changes need the admin token or an account with a "
             "higher role"

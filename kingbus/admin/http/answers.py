@@ -9,7 +9,7 @@ from pydantic import BaseModel
 from kingbus.admin.api.portable_json import portable
 
 
-def success(data: object) -> JSONResponse:
+def build_success_response(data: object) -> JSONResponse:
     try:
         return JSONResponse({"message": "success", "data": _models_to_plain_data(data)})
     # Replace a value that JSON cannot encode, such as a path that is not UTF-8, so that the rest of
@@ -21,10 +21,10 @@ def success(data: object) -> JSONResponse:
 
 
 async def threaded_success_response(data: object) -> JSONResponse:
-    """Build a successful reply like `success`, but encode it in a thread because the data may be
-    large.
+    """Build a successful reply like `build_success_response`, but encode it in a thread because the
+    data may be large.
     """
-    return await trio.to_thread.run_sync(success, data)
+    return await trio.to_thread.run_sync(build_success_response, data)
 
 
 async def list_success_response(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:

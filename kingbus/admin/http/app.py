@@ -29,7 +29,11 @@ from kingbus.admin.http.access import (
     AsgiSend,
 )
 from kingbus.admin.http.api_page import render_api_page
-from kingbus.admin.http.endpoints import add_route_for_openapi, add_route_for_serving, failure
+from kingbus.admin.http.endpoints import (
+    add_route_for_openapi,
+    add_route_for_serving,
+    openapi_error_response,
+)
 from kingbus.admin.http.find_routes import BinlogSearchRoutes
 from kingbus.admin.http.page.routes import StatusPage, static_file_routes
 from kingbus.admin.http.range_routes import BinlogRangeRoutes
@@ -47,7 +51,7 @@ _BODY_ERROR_DESCRIPTIONS: Final = {400: "malformed", 413: "the body is too large
 
 
 async def _render_default_metrics() -> bytes:
-    return metrics.exposition()
+    return metrics.render_prometheus_text()
 
 
 def create_app(
@@ -154,7 +158,7 @@ def _fix_openapi_error_statuses(description: dict[str, Any]) -> dict[str, Any]:
             if path in PATHS_WITHOUT_AUTH:
                 common.pop(401)
             for status, text in common.items():
-                responses.setdefault(str(status), failure(text))
+                responses.setdefault(str(status), openapi_error_response(text))
     schemas = description["components"]["schemas"]
     for unused in ("HTTPValidationError", "ValidationError"):
         schemas.pop(unused, None)

@@ -40,8 +40,8 @@ class Logins(Protocol):
     @property
     def catch_up(self) -> Callable[[], Awaitable[None]]: ...
     async def require_recent_accounts(self) -> None: ...
-    def knows(self, name: str) -> bool: ...
-    async def check(
+    def has_user_named(self, name: str) -> bool: ...
+    async def authenticate_password(
         self, name: str, password: str, *, host: str, client: ConnectionTls
     ) -> Caller | None: ...
     def certified(self, client: ConnectionTls, *, host: str) -> Caller | None: ...
@@ -54,10 +54,10 @@ class AuthRequirements(Protocol):
     @property
     def token(self) -> Secret | None: ...
     @property
-    def of_cluster(self) -> Callable[[], Awaitable[Authentication]] | None: ...
+    def get_cluster_auth_settings(self) -> Callable[[], Awaitable[Authentication]] | None: ...
     @property
     def allows_anonymous(self) -> bool: ...
-    def holder(self, token: bytes) -> Caller | None: ...
+    def caller_for_token(self, token: bytes) -> Caller | None: ...
 
 
 class CallerAuthenticator:
@@ -118,22 +118,24 @@ class CallerAuthenticator:
         inherited = await self._cluster_authentication()
         is_open = self._access.allows_anonymous and not inherited.required
         name, password = _parse_name_and_password(scheme, given)
-        is_account = name and self._logins and (not is_open or self._logins.knows(name))
-        caller = self._access.holder(given) if scheme == b"bearer" else None
+        is_account = name and self._logins and (not is_open or self._logins.has_user_named(name))
+        caller = self._access.caller_for_token(given) if scheme == b"bearer" else None
         if caller is None and self._logins is not None and is_account:
             await self._logins.require_recent_accounts()
-            caller = await self._logins.check(name, password, host=host, client=client)
+            caller = await self._logins.authenticate_password(
+                name, password, host=host, client=client
+            )
         if caller is None and scheme == b"bearer" and given:
-            caller = await self._tokens.holder(given, inherited.tokens)
+            caller = await self._tokens.authenticate_token(given, inherited.tokens)
         if caller is not None:
-            await trio.sleep(self._failed.succeeded(host))
+            await trio.sleep(self._failed.record_success_get_delay(host))
             return caller
         if is_open and not is_account:
             return CALLER_WITHOUT_AUTH
         if is_account or (scheme == b"bearer" and given):
             shown_name = name[:_NAME_CHARACTERS_MAX] if is_account else "(token)"
             _log.warning("a login was refused", user=shown_name, host=host)
-            await trio.sleep(self._failed.failed(host))
+            await trio.sleep(self._failed.record_failure_get_delay(host))
         if is_account:
             raise UnauthorizedError("the name or the password is wrong")
         hint = CLUSTER_NEEDS_AUTH_HINT if inherited.required else ""
@@ -150,9 +152,9 @@ class CallerAuthenticator:
         """Return the cluster's authentication settings, or empty settings if this node has an
         `auth` section.
         """
-        if self._access.of_cluster is None or not self._access.allows_anonymous:
+        if self._access.get_cluster_auth_settings is None or not self._access.allows_anonymous:
             return Authentication()
-        return await self._access.of_cluster()
+        return await self._access.get_cluster_auth_settings()
 
 
 def _parse_name_and_password(scheme: bytes, given: bytes) -> tuple[str, str]:

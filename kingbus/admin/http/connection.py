@@ -25,7 +25,7 @@ from kingbus.admin.http.access import (
 )
 from kingbus.admin.http.tls import SecureStream, connection_tls_details
 from kingbus.log import get_logger
-from kingbus.net.connection_limits import Slot, part
+from kingbus.net.connection_limits import ConnectionSlot, close_write_side_and_drain
 from kingbus.security.revocations import Revocations
 
 _log = get_logger("http")
@@ -60,7 +60,7 @@ class HttpConnection:
         self,
         app: AsgiApp,
         stream: trio.SocketStream,
-        slot: Slot,
+        slot: ConnectionSlot,
         *,
         is_stopping: Callable[[], bool],
         secure: SecureStream | None = None,
@@ -68,7 +68,9 @@ class HttpConnection:
     ) -> None:
         self._app = app
         self._stream: trio.abc.Stream = secure or stream
-        self._part = partial(part, stream) if secure is None else secure.aclose
+        self._part = (
+            partial(close_write_side_and_drain, stream) if secure is None else secure.aclose
+        )
         self._scheme = "http" if secure is None else "https"
         self._slot = slot
         self._is_stopping = is_stopping
@@ -117,12 +119,12 @@ class HttpConnection:
         self._slot.mark_idle()
         with trio.move_on_after(seconds) as idle:
             self._idle = idle
-            event = await self._event()
+            event = await self._receive_http_event()
         self._idle = None
         self._slot.mark_active()
         return event if isinstance(event, h11.Request) else None
 
-    async def _event(self) -> object:
+    async def _receive_http_event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             if self._http.they_are_waiting_for_100_continue:
                 await self._send_http_event(h11.InformationalResponse(status_code=100, headers=[]))
@@ -193,7 +195,7 @@ class HttpConnection:
         string.
         """
         client = self._secured
-        if self._revoked().include(client):
+        if self._revoked().is_certificate_revoked(client):
             return f"the certificate {client.subject} was revoked"
         if client.is_verified and client.valid_until < time.time():
             return f"the certificate {client.subject} has expired"
@@ -209,7 +211,7 @@ class HttpConnection:
         elif self._failure is None:
             self._slot.mark_idle()
             try:
-                event = await self._event()
+                event = await self._receive_http_event()
             except (_ClientGoneError, h11.RemoteProtocolError) as error:
                 self._failure = error
                 self._over.set()

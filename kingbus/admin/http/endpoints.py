@@ -14,16 +14,20 @@ from kingbus.accounts.roles import Role
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
 from kingbus.admin.common.operation import (
-    Call,
+    HttpRequestContext,
     LeaderRoute,
     Query,
     RawReply,
     Route,
     call_with_named_arguments,
 )
-from kingbus.admin.failover.approvals import approval_change_for_request, update_approvals_around
+from kingbus.admin.failover.approvals import approval_change_for_request, with_address_approvals
 from kingbus.admin.http.access import CALLER_SCOPE_KEY
-from kingbus.admin.http.answers import list_success_response, success, threaded_success_response
+from kingbus.admin.http.answers import (
+    build_success_response,
+    list_success_response,
+    threaded_success_response,
+)
 from kingbus.admin.http.long_reply import run_until_client_disconnects
 
 _ERROR_STATUS_DESCRIPTIONS: Final = {
@@ -46,7 +50,8 @@ def add_route_for_serving(app: FastAPI, route: Route, forward: Forward) -> None:
 def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
     """Add a route with everything that `/openapi.json` says about it."""
     responses: dict[int | str, dict[str, Any]] = {
-        each: failure(_ERROR_STATUS_DESCRIPTIONS[each]) for each in route.failures
+        each: openapi_error_response(_ERROR_STATUS_DESCRIPTIONS[each])
+        for each in route.error_statuses
     }
     for status, addition in route.responses.items():
         responses[status] = {**responses.get(status, {}), **addition}
@@ -55,7 +60,7 @@ def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
         route.path,
         _make_fastapi_endpoint(route, forward),
         methods=[route.method],
-        name=route.name or route.perform.__name__,
+        name=route.name or route.handler_method.__name__,
         tags=[route.tag],
         summary=route.summary,
         description=route.description or None,
@@ -66,7 +71,7 @@ def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
     )
 
 
-def failure(text: str) -> dict[str, Any]:
+def openapi_error_response(text: str) -> dict[str, Any]:
     """Build the OpenAPI description of an error response.
 
     The schema is referenced directly, because with `"model": Failure` FastAPI would take half a
@@ -78,7 +83,7 @@ def failure(text: str) -> dict[str, Any]:
 
 def _response_class_and_model(route: Route) -> tuple[type[Response], Any]:
     """Return a route's response class, and the model of its reply if the reply is JSON."""
-    data = route.reply or inspect.signature(route.replier).return_annotation
+    data = route.reply or inspect.signature(route.reply_method).return_annotation
     if get_origin(data) is AsyncIterator:
         (part,) = get_args(data)
         data = list.__class_getitem__(get_args(part))
@@ -93,7 +98,7 @@ def _openapi_access_extensions(route: Route) -> dict[str, Any]:
     extra: dict[str, Any] = {"x-role": str(route.role)}
     if route.changes_nothing:
         extra["x-changes-nothing"] = True
-    if route.of_no_channel:
+    if route.reveals_no_channel_data:
         extra["x-of-no-channel"] = True
     if route.dials is not None:
         extra["x-dials"] = list(route.dials)
@@ -102,7 +107,7 @@ def _openapi_access_extensions(route: Route) -> dict[str, Any]:
 
 def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Response]]:
     async def respond(http: Request, arguments: dict[str, Any]) -> Response:
-        call = Call(
+        call = HttpRequestContext(
             caller=http.scope[CALLER_SCOPE_KEY],
             host=http.client.host if http.client is not None else None,
             action=f"{route.method} {route.path}",
@@ -113,11 +118,13 @@ def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awai
             data = await _forward_route_to_leader(route, forward, request, call)
         else:
             arguments |= {"request": _request_or_empty_body(request, route), "call": call}
-            data = await call_with_named_arguments(route.perform, route.subject(""), **arguments)
-        return await _build_http_response(data, is_large=route.is_large)
+            data = await call_with_named_arguments(
+                route.handler_method, route.get_handler_object(""), **arguments
+            )
+        return await _build_http_response(data, is_large=route.has_large_reply)
 
     async def endpoint(http: Request, **arguments: Any) -> Response:
-        if not route.ends_with_client:
+        if not route.cancel_on_disconnect:
             return await respond(http, arguments)
         # Start with an empty response. It is returned only if the client has disconnected, so
         # nobody receives it.
@@ -140,25 +147,29 @@ def _request_or_empty_body(request: object, route: Route) -> object:
 
 
 async def _forward_route_to_leader(
-    route: LeaderRoute, forward: Forward, request: Any, call: Call
+    route: LeaderRoute, forward: Forward, request: Any, call: HttpRequestContext
 ) -> Any:
-    if route.prepare is not None:
+    if route.prepare_request_method is not None:
         request = _request_or_empty_body(request, route)
         request = await call_with_named_arguments(
-            route.prepare, route.subject(""), request=request, call=call
+            route.prepare_request_method, route.get_handler_object(""), request=request, call=call
         )
     # Forward only the fields that the client has set, because the leader treats an absent field
     # differently from its default value.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
     is_admin = call.caller.role is Role.ADMIN
-    async with update_approvals_around(
+    async with with_address_approvals(
         forward, approval_change_for_request(request), is_admin=is_admin
     ):
         result = await forward(route.method, route.path, body)
-    if route.reply_from is None:
+    if route.build_reply_method is None:
         return result
     return await call_with_named_arguments(
-        route.reply_from, route.subject(""), request=request, call=call, result=result
+        route.build_reply_method,
+        route.get_handler_object(""),
+        request=request,
+        call=call,
+        result=result,
     )
 
 
@@ -171,7 +182,9 @@ async def _build_http_response(data: Any, *, is_large: bool) -> Response:
         case AsyncIterator():
             return await list_success_response(data)
         case _:
-            return await threaded_success_response(data) if is_large else success(data)
+            return (
+                await threaded_success_response(data) if is_large else build_success_response(data)
+            )
 
 
 def _build_endpoint_signature(route: Route) -> Signature:

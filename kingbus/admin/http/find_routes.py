@@ -31,7 +31,7 @@ from kingbus.log import get_logger
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.limits import SearchWarningCode, explain_receiver_lag, warnings_as_json
-from kingbus.search.question import SEARCH_RESULTS_MAX, SearchRequest, answer
+from kingbus.search.question import SEARCH_RESULTS_MAX, SearchRequest, run_search_request
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.gaps import purged_before_first_file
 
@@ -216,11 +216,11 @@ class _SearchReply(StreamedReply):
                 partial(gtids.subtract, log.state.executed)
             ):
                 behind = ""
-            answered = await answer(log, self._question, send_lines)
+            answered = await run_search_request(log, self._question, send_lines)
             limits = {
                 SearchWarningCode.BEHIND: behind,
                 SearchWarningCode.NO_ARCHIVE: warning,
-            } | answered.limits
+            } | answered.search_warnings
             last = {"message": "success", "is_cut": answered.is_cut, **warnings_as_json(limits)}
             if connection := self._question.criteria.connection:
                 last["connection"] = connection

@@ -114,7 +114,7 @@ class BinlogRangeRoutes:
             )
         except ValueError as error:
             raise BadRequestError(f"tables {error}") from error
-        read = partial(_stream_table_events_since, position, list(wanted.candidates))
+        read = partial(_stream_table_events_since, position, list(wanted.candidate_tables))
         return _RangeReply(self._operations, channel, file, read, self._running)
 
 

@@ -36,7 +36,7 @@ class AccessRule:
     changes: bool
     channel: ChannelLocation
     dials: tuple[str, ...] | None = None
-    of_no_table: bool = False
+    reveals_no_table_data: bool = False
 
     @property
     def is_audited(self) -> bool:
@@ -79,12 +79,12 @@ def _access_rule_for_route(route: Route) -> AccessRule:
         changes=not only_reads,
         channel=_channel_parameter_location(route),
         dials=route.dials,
-        of_no_table=route.of_no_table,
+        reveals_no_table_data=route.reveals_no_table_data,
     )
 
 
 def _channel_parameter_location(route: Route) -> ChannelLocation:
-    if route.of_no_channel:
+    if route.reveals_no_channel_data:
         return "none"
     if any(each.name == "channel" for each in route.query):
         return "query"

@@ -11,7 +11,12 @@ from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiReceive, AsgiSc
 from kingbus.admin.http.connection import HttpConnection
 from kingbus.admin.http.rules import route_template_for_path
 from kingbus.admin.http.tls import PortTls, accept_tls_connection
-from kingbus.net.connection_limits import ConnectionLimiter, Limits, Slot, part
+from kingbus.net.connection_limits import (
+    ConnectionLimiter,
+    ConnectionLimits,
+    ConnectionSlot,
+    close_write_side_and_drain,
+)
 from kingbus.security.revocations import Revocations
 
 HTTP_CONNECTIONS_MAX = 256
@@ -34,12 +39,12 @@ async def serve_http(
     This function takes ownership of the socket. An error in a request ends only that request.
     """
     if limiter is None:
-        limiter = ConnectionLimiter("http", Limits.of(HTTP_CONNECTIONS_MAX))
+        limiter = ConnectionLimiter("http", ConnectionLimits.from_total(HTTP_CONNECTIONS_MAX))
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
     open_now: set[HttpConnection] = set()
     handshakes: set[trio.CancelScope] = set()
 
-    async def talk(stream: trio.SocketStream, slot: Slot) -> None:
+    async def talk(stream: trio.SocketStream, slot: ConnectionSlot) -> None:
         secure = None
         if tls is not None:
             with trio.CancelScope() as handshake:
@@ -56,7 +61,7 @@ async def serve_http(
             slot,
             is_stopping=stop.is_set,
             secure=secure,
-            revoked=tls.revoked if tls is not None else Revocations,
+            revoked=tls.get_revoked_certificates if tls is not None else Revocations,
         )
         open_now.add(connection)
         try:
@@ -91,7 +96,7 @@ async def _send_too_many_connections(stream: trio.SocketStream) -> None:
         b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1\r\n"
         b"content-type: application/json\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body)
     )
-    await part(stream)
+    await close_write_side_and_drain(stream)
 
 
 async def _close_without_reply(_stream: trio.SocketStream) -> None:

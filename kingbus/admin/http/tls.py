@@ -17,7 +17,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.log import get_logger
-from kingbus.net.connection_limits import LOG_INTERVAL_SECONDS, part
+from kingbus.net.connection_limits import LOG_INTERVAL_SECONDS, close_write_side_and_drain
 from kingbus.security import requirement
 from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 from kingbus.security.revocations import Revocations
@@ -40,14 +40,15 @@ _OPENSSL_REASON_TEXTS: Final = {
 class PortTls:
     """The TLS configuration of one HTTP port of this node.
 
-    `context` returns the SSL context for the next connection, and `revoked` returns the revoked
-    client certificates. If `plain` is true, the port also accepts HTTP without TLS.
+    `context` returns the SSL context for the next connection, and `get_revoked_certificates`
+    returns the revoked client certificates. If `allows_plain_http` is true, the port also accepts
+    HTTP without TLS.
     """
 
     context: Callable[[], ssl.SSLContext]
-    revoked: Callable[[], Revocations] = Revocations
-    plain: bool = False
-    logged_until: dict[str, float] = field(default_factory=dict)
+    get_revoked_certificates: Callable[[], Revocations] = Revocations
+    allows_plain_http: bool = False
+    log_muted_until_by_reason: dict[str, float] = field(default_factory=dict)
     """For each reason why a TLS handshake failed, the time until which that reason is not logged
     again.
     """
@@ -57,8 +58,8 @@ class PortTls:
         each reason.
         """
         now = trio.current_time()
-        if now >= self.logged_until.get(reason, now):
-            self.logged_until[reason] = now + LOG_INTERVAL_SECONDS
+        if now >= self.log_muted_until_by_reason.get(reason, now):
+            self.log_muted_until_by_reason[reason] = now + LOG_INTERVAL_SECONDS
             _log.warning("no TLS connection", port=port, host=_peer_host(stream), reason=reason)
 
 
@@ -78,7 +79,7 @@ class _LingeringSocketStream(trio.abc.Stream):
         return await self._stream.receive_some(max_bytes)
 
     async def aclose(self) -> None:
-        await part(self._stream)
+        await close_write_side_and_drain(self._stream)
 
 
 SecureStream = trio.SSLStream[trio.abc.Stream]
@@ -116,10 +117,10 @@ async def accept_tls_connection(
                 reason = _describe_handshake_failure(error.__cause__)
                 if isinstance(error.__cause__, ssl.SSLError):
                     tls.log_refusal(port, stream, reason)
-                    await part(stream)
+                    await close_write_side_and_drain(stream)
             else:
                 return secure
-        elif tls.plain:
+        elif tls.allows_plain_http:
             return None
         else:
             reason = "the client does not use TLS"
@@ -148,7 +149,7 @@ async def _reject_plain_http(stream: trio.SocketStream) -> None:
         b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: application/json\r\n"
         b"content-length: %d\r\n\r\n%b" % (len(body), body.encode())
     )
-    await part(stream)
+    await close_write_side_and_drain(stream)
 
 
 def _describe_handshake_failure(cause: BaseException | None) -> str:

@@ -16,21 +16,21 @@ from typing import Final
 from kingbus.admin.api import schema
 from kingbus.admin.failover.guards import FormerSourceState
 from kingbus.admin.failover.promotion_evidence import ObservedPromotion
-from kingbus.admin.journal.news import FORGET_SUBJECT_AFTER_SECONDS, KIND_SOURCE, Observation
+from kingbus.admin.journal.news import FORGET_SUBJECT_AFTER_SECONDS, KIND_SOURCE, JournalObservation
 from kingbus.pb.command_pb2 import JournalLine, Promotion
-from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SEEDING, Instance
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
 from kingbus.state.promotion import OPEN, PROMOTION_CALLED_OFF, PROMOTION_DONE, PROMOTION_SWITCHED
-from kingbus.texts import counted, escape_and_truncate
+from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 GUARD_REASONS_WAIT_SECONDS: Final = 2.0
 """How long the journal delays its lines about an automatic promotion, to wait for the failover
 process (the guard) to explain its choice of candidate.
 """
-LOGGED_CALL_OFFS_MAX: Final = 3
+LOGGED_CANCELLED_PROMOTIONS_MAX: Final = 3
 CALL_OFF_WINDOW_SECONDS: Final = 600.0
-"""The time window in which cancelled promotions are counted. Once `LOGGED_CALL_OFFS_MAX` of them
-are in the event journal, further automatic failover attempts are recorded only if they change the
-source, so that repeated failures cannot flood the journal.
+"""The time window in which cancelled promotions are counted. Once `LOGGED_CANCELLED_PROMOTIONS_MAX`
+of them are in the event journal, further automatic failover attempts are recorded only if they
+change the source, so that repeated failures cannot flood the journal.
 """
 _STEP_SOURCE_LOST: Final = "lost"
 _STEP_SOURCE_FENCED: Final = "fenced"
@@ -56,8 +56,11 @@ class PromotionJournal:
         return {line.subject: line for line in self._journal if line.kind == KIND_SOURCE}
 
     def observe_promotion_steps(
-        self, promotions: Sequence[ObservedPromotion], pulling: Sequence[Observation], address: str
-    ) -> Iterator[Observation]:
+        self,
+        promotions: Sequence[ObservedPromotion],
+        pulling: Sequence[JournalObservation],
+        address: str,
+    ) -> Iterator[JournalObservation]:
         """Yield event journal entries for the steps of recent promotions and for the relay's
         replication state, in chronological order.
 
@@ -65,36 +68,40 @@ class PromotionJournal:
         replicates. If that is the newly promoted server, the state is placed just before the end of
         its promotion.
         """
-        is_changed = bool(promotions) and promotions[-1].record.candidate == address
+        is_changed = bool(promotions) and promotions[-1].promotion_record.candidate == address
         if not is_changed:
             yield from pulling
         for found in promotions:
-            yield from self._steps_before_source_switch(found)
+            yield from self._observe_steps_before_switch(found)
             if is_changed and found is promotions[-1]:
                 yield from pulling
             yield from self._steps_after_source_switch(found)
 
-    def waits(self, found: ObservedPromotion) -> bool:
+    def awaits_guard_explanation(self, found: ObservedPromotion) -> bool:
         """Return whether the journal should delay its lines about an automatic promotion, because
         the failover process (the guard) has not yet explained its choice of candidate.
         """
-        record = found.record
+        record = found.promotion_record
         is_explained = (
-            found.is_witnessed or found.guards_reasons or self._last_line_for_step(record, "choice")
+            found.was_begun_on_this_leader
+            or found.guard_candidate_reasons
+            or self._last_line_for_step(record, "choice")
         )
-        is_early = 0 <= self._now - found.noticed_at < GUARD_REASONS_WAIT_SECONDS
+        is_early = 0 <= self._now - found.first_noticed_at < GUARD_REASONS_WAIT_SECONDS
         return record.by_guard and is_early and not is_explained
 
-    def _steps_before_source_switch(self, found: ObservedPromotion) -> Iterator[Observation]:
+    def _observe_steps_before_switch(
+        self, found: ObservedPromotion
+    ) -> Iterator[JournalObservation]:
         """Yield journal observations for the steps of a promotion before the relay switches
         sources: the loss of the old source, the choice of the candidate, and making the old source
         read-only.
         """
-        record = found.record
-        if not self._is_due(found):
+        record = found.promotion_record
+        if not self._should_record_promotion(found):
             return
         if self._last_line_for_step(record, "choice") is None:
-            if found.loss and record.replaces != record.candidate:
+            if found.source_loss_reason and record.replaces != record.candidate:
                 yield self._source_loss_observation(found)
             for number, text in enumerate(_candidate_choice_reasons(found)):
                 step, state = (f"other-{number}", "not-chosen") if number else ("choice", "chosen")
@@ -108,12 +115,12 @@ class PromotionJournal:
                 text,
             )
 
-    def _steps_after_source_switch(self, found: ObservedPromotion) -> Iterator[Observation]:
+    def _steps_after_source_switch(self, found: ObservedPromotion) -> Iterator[JournalObservation]:
         """Yield the event journal entries for a finished promotion: either that it was cancelled,
         or which replica became the source and for how long writes were paused.
         """
-        record = found.record
-        if record.state in OPEN or not self._is_due(found):
+        record = found.promotion_record
+        if record.state in OPEN or not self._should_record_promotion(found):
             return
         if record.state == PROMOTION_CALLED_OFF:
             text = f"the promotion of {record.candidate} was called off"
@@ -128,13 +135,16 @@ class PromotionJournal:
             record, "pause", "resumed", self._describe_write_pause(found)
         )
 
-    def rewinds(self, reports: Iterable[schema.Rewound]) -> Iterator[Observation]:
+    def observe_undone_transactions(
+        self, reports: Iterable[schema.Rewound]
+    ) -> Iterator[JournalObservation]:
         """Yield a journal observation for each server on which transactions were undone, naming the
         transactions and the file with their copy.
         """
         for each in reports:
             text = (
-                f"{each.address} was rewound by {counted(each.transactions, 'transaction')} that "
+                f"{each.address} was rewound by "
+                f"{format_count_with_noun(each.transactions, 'transaction')} that "
                 f"no other server has ({escape_and_truncate(each.gtids, 120)}); "
                 f"a copy is in {each.file}"
             )
@@ -144,9 +154,9 @@ class PromotionJournal:
     def observe_old_sources(
         self,
         last: Promotion,
-        entries: Iterable[Instance],
+        entries: Iterable[DatabaseInstance],
         presence: Mapping[str, FormerSourceState],
-    ) -> Iterator[Observation]:
+    ) -> Iterator[JournalObservation]:
         """Yield an event journal entry for the current state (such as down, read-only or rejoined)
         of each server that a failover replaced as the source. A server is followed until it is a
         replica again or is removed.
@@ -163,7 +173,7 @@ class PromotionJournal:
         is_new = (
             last.state == PROMOTION_DONE and self._now - last.time <= FORGET_SUBJECT_AFTER_SECONDS
         )
-        if is_new and not self._has_old_source_line_since(last):
+        if is_new and not self._has_old_source_entry_since(last):
             followed.append(last.replaces)
         for address in dict.fromkeys(followed):
             is_last = address == last.replaces
@@ -173,15 +183,15 @@ class PromotionJournal:
                 continue
             is_fenced = any(each.address == address for each in last.fenced)
             is_fenced = (
-                is_fenced and is_last and is_new and not self._has_old_source_line_since(last)
+                is_fenced and is_last and is_new and not self._has_old_source_entry_since(last)
             )
             seen = presence.get(address) or ("read-only" if is_fenced else "")
-            state, text = _old_source_state(recorded.get(address), seen)
+            state, text = _describe_old_source_state(recorded.get(address), seen)
             yield self._make_source_observation(
                 f"former-source {address}", state, f"the old source {address} {text}"
             )
 
-    def _has_old_source_line_since(self, last: Promotion) -> bool:
+    def _has_old_source_entry_since(self, last: Promotion) -> bool:
         """Return whether the event journal has an entry about the replaced source server that is
         newer than its entry about the promotion `last`.
         """
@@ -189,8 +199,8 @@ class PromotionJournal:
         promoted = self._last_line_for_step(last, "")
         return line is not None and promoted is not None and line.time > promoted.time
 
-    def _is_due(self, found: ObservedPromotion) -> bool:
-        record = found.record
+    def _should_record_promotion(self, found: ObservedPromotion) -> bool:
+        record = found.promotion_record
         if self._last_line_for_step(record, "") or self._last_line_for_step(
             record, PROMOTION_CALLED_OFF
         ):
@@ -198,7 +208,7 @@ class PromotionJournal:
         # Do not record a promotion that is more than an hour old. Either a later promotion has
         # replaced it, or its entries were already written and have since expired from the event
         # journal.
-        since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
+        since = max(record.time, found.first_noticed_at) if record.state in OPEN else record.time
         if self._now - since > FORGET_SUBJECT_AFTER_SECONDS:
             return False
         if self._last_line_for_step(record, "choice") or not record.by_guard:
@@ -210,22 +220,25 @@ class PromotionJournal:
             and line.subject.partition(f"/{PROMOTION_CALLED_OFF}")[2].strip() == self._channel
             for line in self._last_lines.values()
         )
-        if attempts >= LOGGED_CALL_OFFS_MAX and record.state not in {
+        if attempts >= LOGGED_CANCELLED_PROMOTIONS_MAX and record.state not in {
             PROMOTION_SWITCHED,
             PROMOTION_DONE,
         }:
             return False
-        return not self.waits(found)
+        return not self.awaits_guard_explanation(found)
 
-    def _source_loss_observation(self, found: ObservedPromotion) -> Observation:
-        record = found.record
-        text = f"the source {record.replaces} is lost: {found.loss}"
-        if found.alive_at:
-            text += f". Its last known sign of life was at {_format_time_in_tenths(found.alive_at)}"
+    def _source_loss_observation(self, found: ObservedPromotion) -> JournalObservation:
+        record = found.promotion_record
+        text = f"the source {record.replaces} is lost: {found.source_loss_reason}"
+        if found.old_source_last_alive_at:
+            text += (
+                ". Its last known sign of life was at "
+                f"{_format_time_in_tenths(found.old_source_last_alive_at)}"
+            )
         return self._make_step_observation(
             record,
             _STEP_SOURCE_LOST,
-            _append_time_to_state(_STEP_SOURCE_LOST, found.alive_at),
+            _append_time_to_state(_STEP_SOURCE_LOST, found.old_source_last_alive_at),
             text,
         )
 
@@ -233,17 +246,21 @@ class PromotionJournal:
         """Describe for how long a promotion paused writes. The time is an upper bound, measured
         from before the writes stopped to after they resumed.
         """
-        record = found.record
+        record = found.promotion_record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
         end = f"the end of the promotion at {_format_time_in_tenths(ended_at)}"
         # If this promotion replaced an unfinished one, measure the write pause from that earlier
         # promotion, because its server never accepted writes.
         first = record.unfinished if record.HasField("unfinished") else record
-        own = found if first is record else ObservedPromotion(record=first, noticed_at=0)
-        if own.loss or self._last_line_for_step(first, _STEP_SOURCE_LOST):
+        own = (
+            found
+            if first is record
+            else ObservedPromotion(promotion_record=first, first_noticed_at=0)
+        )
+        if own.source_loss_reason or self._last_line_for_step(first, _STEP_SOURCE_LOST):
             began_at = (
                 _parse_time_from_state(self._last_line_for_step(first, _STEP_SOURCE_LOST))
-                or own.alive_at
+                or own.old_source_last_alive_at
             )
             start = f"the last known sign of life of {first.replaces}"
         else:
@@ -274,17 +291,17 @@ class PromotionJournal:
 
     def _make_step_observation(
         self, record: Promotion, step: str, state: str, text: str
-    ) -> Observation:
+    ) -> JournalObservation:
         return self._make_source_observation(_promotion_step_subject(record, step), state, text)
 
-    def _make_source_observation(self, subject: str, state: str, text: str) -> Observation:
+    def _make_source_observation(self, subject: str, state: str, text: str) -> JournalObservation:
         text = f"channel {self._channel}: {text}" if self._channel else text
-        return Observation(
+        return JournalObservation(
             kind=KIND_SOURCE,
             subject=self._append_channel_name(subject),
             state=state,
             text=text,
-            usual=False,
+            is_normal_state=False,
         )
 
     def _append_channel_name(self, subject: str) -> str:
@@ -296,15 +313,15 @@ def _promotion_step_subject(record: Promotion, step: str) -> str:
 
 
 def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
-    record = found.record
+    record = found.promotion_record
     if not record.by_guard:
         return [f"{record.candidate} is chosen by an operator as the new source"]
-    if found.guards_reasons:
-        return found.guards_reasons
-    if found.leaders_reasons:
+    if found.guard_candidate_reasons:
+        return found.guard_candidate_reasons
+    if found.leader_candidate_reasons:
         return [
             f"{each} (as the leader judges it; the failover guard gave no reasons)"
-            for each in found.leaders_reasons
+            for each in found.leader_candidate_reasons
         ]
     return [
         (
@@ -314,7 +331,9 @@ def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
     ]
 
 
-def _old_source_state(entry: Instance | None, seen: FormerSourceState) -> tuple[str, str]:
+def _describe_old_source_state(
+    entry: DatabaseInstance | None, seen: FormerSourceState
+) -> tuple[str, str]:
     """Return the state (such as `down` or `rejoined`) of a server that was the source before a
     failover, and the end of a sentence about it for the event journal. Both are empty if the state
     is unknown.

@@ -10,7 +10,7 @@ from typing import Final
 
 from kingbus.health.released_texts import code_of_journal_warning
 from kingbus.pb.command_pb2 import JournalLine
-from kingbus.problems import OTHER
+from kingbus.problems import GENERIC_WARNING_CODE
 from kingbus.texts import escape_and_truncate
 
 KIND_LEADER: Final = "leader"
@@ -18,14 +18,14 @@ KIND_MEMBER: Final = "member"
 KIND_SOURCE: Final = "source"
 KIND_REPLICA: Final = "replica"
 KIND_PURGE: Final = "purge"
-KIND_REPAIR: Final = "repair"
+KIND_DATA_REPAIR: Final = "repair"
 KIND_WARNING: Final = "warning"
 
 SUBJECT_LINES_PER_MINUTE_MAX: Final = 4
 """The most journal lines per minute about one member, source or replica, so that a flapping one
 does not fill the journal.
 """
-PURGE_PAUSE_SECONDS: Final = 600.0
+PURGE_ENTRY_INTERVAL_SECONDS: Final = 600.0
 """The minimum interval between journal lines about purges. Once the reserved disk space
 (`reserve-data-size`) is full, every new binlog file causes a purge.
 """
@@ -33,13 +33,13 @@ FORGET_SUBJECT_AFTER_SECONDS: Final = 3600.0
 """How long the journal remembers a replica or warning that has disappeared. If it appears again
 later, it is reported as new.
 """
-COMBINED_REPLICAS_MIN: Final = 5
+REPLICAS_NAMED_PER_ENTRY_MAX: Final = 5
 """If more than this many replicas change their state in the same way at once, they share one
 journal line.
 """
 TEXT_CHARACTERS_MAX: Final = 500
 _STATE_REMOVED: Final = "removed"
-_FINAL_STATE_BY_KIND: Final = {
+_FINAL_ENTRY_BY_SUBJECT_KIND: Final = {
     KIND_MEMBER: (_STATE_REMOVED, "{} was removed from the cluster"),
     KIND_WARNING: ("over", ""),
 }
@@ -53,13 +53,13 @@ JournalSubjectKey = tuple[str, str, str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observation:
+class JournalObservation:
     """The current state of something that the event journal tracks, such as a node being up or a
     replica being connected. An entry is written when the state changes.
 
     `state` is empty while it is unknown. `name` is the display name, if it differs from `subject`.
-    `usual` marks a normal state, which a new leader does not record when it first sees it. The
-    oldest binlog file is likewise recorded only when a purge changes it.
+    `is_normal_state` marks a normal state, which a new leader does not record when it first sees
+    it. The oldest binlog file is likewise recorded only when a purge changes it.
     """
 
     kind: str
@@ -67,7 +67,7 @@ class Observation:
     state: str
     text: str
     name: str = ""
-    usual: bool = True
+    is_normal_state: bool = True
     code: str = ""
     """The code of the problem that this state represents, if any."""
 
@@ -77,34 +77,39 @@ class Observation:
         key, even if its text changes.
         """
         code = self.code if self.kind == KIND_WARNING else ""
-        # Unrelated warnings of one node can share the generic problem code `OTHER`. Tell them apart
-        # by their text, with digits masked so that a changing number does not count as a new
-        # warning.
+        # Unrelated warnings of one node can share the generic problem code `GENERIC_WARNING_CODE`.
+        # Tell them apart by their text, with digits masked so that a changing number does not count
+        # as a new warning.
         return (
             self.kind,
             self.subject,
-            _DIGITS_PATTERN.sub("#", self.text) if code == OTHER else code,
+            _DIGITS_PATTERN.sub("#", self.text) if code == GENERIC_WARNING_CODE else code,
         )
 
 
 @dataclass(frozen=True, slots=True)
-class _LastReport:
+class _LastJournaledState:
     """The state that the journal last reported about a member, source or replica, and when its
     latest lines were written.
     """
 
-    observation: Observation
-    times: tuple[float, ...] = ()
+    observation: JournalObservation
+    recent_entry_times: tuple[float, ...] = ()
 
-    def is_due(self, now: float) -> bool:
+    def rate_limit_allows_entry(self, now: float) -> bool:
         if self.observation.kind == KIND_LEADER:
             return True
         if self.observation.kind == KIND_PURGE:
-            return not any(0 <= now - time < PURGE_PAUSE_SECONDS for time in self.times)
-        return sum(0 <= now - time < 60 for time in self.times) < SUBJECT_LINES_PER_MINUTE_MAX
+            return not any(
+                0 <= now - time < PURGE_ENTRY_INTERVAL_SECONDS for time in self.recent_entry_times
+            )
+        return (
+            sum(0 <= now - time < 60 for time in self.recent_entry_times)
+            < SUBJECT_LINES_PER_MINUTE_MAX
+        )
 
 
-class ChangeTracker:
+class JournalChangeDetector:
     """Remembers the last state that the event journal recorded for each node, source, replica and
     warning, and detects which states have changed since.
 
@@ -112,25 +117,25 @@ class ChangeTracker:
     """
 
     def __init__(self, lines: Iterable[JournalLine]) -> None:
-        self._reported: dict[JournalSubjectKey, _LastReport] = {}
+        self._reported: dict[JournalSubjectKey, _LastJournaledState] = {}
         self._kinds_seen: set[str] = set()
         for line in lines:
             code = line.code
             if line.kind == KIND_WARNING and not code:
                 code = code_of_journal_warning(line.subject, line.text)
-            observation = Observation(
+            observation = JournalObservation(
                 kind=line.kind, subject=line.subject, state=line.state, text=line.text, code=code
             )
             self._remember_reported_state(observation, line.time / 1e6)
 
-    def of(
+    def find_changed_states(
         self,
         kind: str,
-        observations: Sequence[Observation],
+        observations: Sequence[JournalObservation],
         now: float,
         *,
         silent: Container[str] = (),
-    ) -> list[Observation]:
+    ) -> list[JournalObservation]:
         """Compare the current observations of one kind, such as members or replicas, with the
         journal, and return those that need a new line.
 
@@ -141,45 +146,51 @@ class ChangeTracker:
         found = []
         for observation in (
             *observations,
-            *self._observe_vanished_subjects(kind, observations, now, silent),
+            *self._observe_ended_subjects(kind, observations, now, silent),
         ):
             last = self._reported.get(observation.key)
             if not observation.state:
                 continue
-            if last is None and (kind == KIND_PURGE or (is_first and observation.usual)):
-                self._reported[observation.key] = _LastReport(observation)
-            elif last is None or (last.observation.state != observation.state and last.is_due(now)):
+            if last is None and (kind == KIND_PURGE or (is_first and observation.is_normal_state)):
+                self._reported[observation.key] = _LastJournaledState(observation)
+            elif last is None or (
+                last.observation.state != observation.state and last.rate_limit_allows_entry(now)
+            ):
                 is_new = kind == KIND_MEMBER and (
                     last is None or last.observation.state == _STATE_REMOVED
                 )
                 joined = f"{observation.subject} has joined the cluster"
                 found.append(
                     replace(observation, text=joined)
-                    if is_new and observation.usual
+                    if is_new and observation.is_normal_state
                     else observation
                 )
         return found
 
-    def note(self, observations: Iterable[Observation], now: float) -> None:
+    def mark_as_recorded(self, observations: Iterable[JournalObservation], now: float) -> None:
         """Record that journal lines have been written for these observations."""
         for observation in observations:
             self._remember_reported_state(observation, now)
 
-    def _remember_reported_state(self, observation: Observation, time: float) -> None:
+    def _remember_reported_state(self, observation: JournalObservation, time: float) -> None:
         last = self._reported.get(observation.key)
-        times = (*(last.times if last is not None else ()), time)
-        self._reported[observation.key] = _LastReport(
+        times = (*(last.recent_entry_times if last is not None else ()), time)
+        self._reported[observation.key] = _LastJournaledState(
             observation, times[-SUBJECT_LINES_PER_MINUTE_MAX:]
         )
 
-    def _observe_vanished_subjects(
-        self, kind: str, observations: Sequence[Observation], now: float, silent: Container[str]
-    ) -> Iterator[Observation]:
+    def _observe_ended_subjects(
+        self,
+        kind: str,
+        observations: Sequence[JournalObservation],
+        now: float,
+        silent: Container[str],
+    ) -> Iterator[JournalObservation]:
         """Yield a closing journal entry for each warning that has ended and each cluster member
         that was removed, which are recognized by their absence from `observations`.
         """
         present = {observation.key for observation in observations}
-        state, text = _FINAL_STATE_BY_KIND.get(kind, ("", ""))
+        state, text = _FINAL_ENTRY_BY_SUBJECT_KIND.get(kind, ("", ""))
         for key, last in list(self._reported.items()):
             if (
                 key in present
@@ -191,12 +202,15 @@ class ChangeTracker:
                 code = last.observation.code if kind == KIND_WARNING else ""
                 ended = text.format(last.observation.subject) or last.observation.text
                 yield replace(last.observation, state=state, text=ended, code=code)
-            elif not last.times or now - last.times[-1] > FORGET_SUBJECT_AFTER_SECONDS:
+            elif (
+                not last.recent_entry_times
+                or now - last.recent_entry_times[-1] > FORGET_SUBJECT_AFTER_SECONDS
+            ):
                 del self._reported[key]
 
 
 def build_journal_lines(
-    observations: Iterable[Observation], after: int, now: float, *, with_codes: bool = True
+    observations: Iterable[JournalObservation], after: int, now: float, *, with_codes: bool = True
 ) -> list[JournalLine]:
     """Convert observed state changes into event journal entries. Timestamps also serve as ids, so
     each entry's time is made later than `after`, the previous entry's time in microseconds.
@@ -217,21 +231,23 @@ def build_journal_lines(
     return lines
 
 
-def _combine_replicas(observations: Iterable[Observation]) -> Iterator[Observation]:
+def _combine_replicas(observations: Iterable[JournalObservation]) -> Iterator[JournalObservation]:
     """Combine the observations of many replicas that connect or disconnect at once."""
-    alike: defaultdict[str, list[Observation]] = defaultdict(list)
+    alike: defaultdict[str, list[JournalObservation]] = defaultdict(list)
     for observation in observations:
         if observation.kind == KIND_REPLICA:
             alike[observation.state].append(observation)
         else:
             yield observation
     for state, some in alike.items():
-        if len(some) <= COMBINED_REPLICAS_MIN:
+        if len(some) <= REPLICAS_NAMED_PER_ENTRY_MAX:
             yield from some
             continue
-        names = ", ".join(each.name or each.subject for each in some[:COMBINED_REPLICAS_MIN])
+        names = ", ".join(each.name or each.subject for each in some[:REPLICAS_NAMED_PER_ENTRY_MAX])
         text = (
             f"{len(some)} replicas are {state}: {names} and "
-            f"{len(some) - COMBINED_REPLICAS_MIN} more"
+            f"{len(some) - REPLICAS_NAMED_PER_ENTRY_MAX} more"
         )
-        yield Observation(kind=KIND_REPLICA, subject="", state=state, text=text, code=some[0].code)
+        yield JournalObservation(
+            kind=KIND_REPLICA, subject="", state=state, text=text, code=some[0].code
+        )

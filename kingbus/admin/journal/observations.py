@@ -13,8 +13,8 @@ from kingbus.admin.journal.news import (
     KIND_REPLICA,
     KIND_SOURCE,
     KIND_WARNING,
+    JournalObservation,
     JournalSubjectKey,
-    Observation,
 )
 from kingbus.api_types import ArchiveData
 from kingbus.health import replica_states
@@ -36,7 +36,7 @@ _REPLICA_STATE_EXPLANATIONS: Final = {
     "refused": " with error 1236",
     "cut off": ": a file that it needs was purged",
 }
-_CODES_WITHOUT_WARNING_LINE: Final = frozenset(
+_PROBLEMS_JOURNALED_AS_STATE: Final = frozenset(
     {
         "no-majority",
         "no-leader",
@@ -51,18 +51,20 @@ journal already records each of them as a state change of the node, source or re
 """
 
 
-def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Observation]:
+def observe_leader(cluster: Cluster, status: NodeStatus) -> Iterator[JournalObservation]:
     """Yield the observation that this node is the leader in the current term."""
     own = cluster.get(status.member_id)
     if own is not None:
         text = f"{own.name} leads in term {status.term}"
         state = f"{own.name}, term {status.term}"
-        yield Observation(kind=KIND_LEADER, subject="", state=state, text=text, usual=False)
+        yield JournalObservation(
+            kind=KIND_LEADER, subject="", state=state, text=text, is_normal_state=False
+        )
 
 
 def members(
     cluster: Cluster, status: NodeStatus, announced: Container[int]
-) -> Iterator[Observation]:
+) -> Iterator[JournalObservation]:
     """Yield, for the event journal, whether each cluster member is up or down as seen from the
     leader.
 
@@ -72,17 +74,19 @@ def members(
     for member in cluster:
         is_up = member.id in status.up
         is_awaited = member.learner and not is_up and member.id not in announced
-        yield Observation(
+        yield JournalObservation(
             kind=KIND_MEMBER,
             subject=member.name,
             state="" if is_awaited else "up" if is_up else "down",
             text=f"{member.name} is {'up' if is_up else 'down'}",
-            usual=is_up,
+            is_normal_state=is_up,
             code="" if is_up else "member-down",
         )
 
 
-def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Iterator[Observation]:
+def observe_replication_state(
+    channel: str, state: RelayState, receiver: "ReceiverStatus"
+) -> Iterator[JournalObservation]:
     """Yield a journal observation that says whether the relay is replicating from a channel's
     source, is stopped, or has an error.
     """
@@ -102,35 +106,40 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
         found, text = "", ""
     text = _channel_prefix(channel) + text
     code = {"stopped": "source-stopped", "error": receiver.error_code}.get(found, "")
-    yield Observation(
-        kind=KIND_SOURCE, subject=channel, state=found, text=text, usual=found != "error", code=code
+    yield JournalObservation(
+        kind=KIND_SOURCE,
+        subject=channel,
+        state=found,
+        text=text,
+        is_normal_state=found != "error",
+        code=code,
     )
 
 
-def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
+def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> JournalObservation:
     """Build the event journal entry for commits that the source completed without a semi-sync
     acknowledgement, for example after a timeout.
 
     The entry's state includes the source's total count of such commits, so that a new leader writes
     another entry only if that count has changed.
     """
-    last = receiver.lapse
-    return Observation(
+    last = receiver.unacknowledged_commits
+    return JournalObservation(
         kind=KIND_SOURCE,
         subject=f"semi-sync {channel}".rstrip(),
-        state=f"{last.total} unacknowledged, {last.address}" if last else "",
+        state=f"{last.total_commit_count} unacknowledged, {last.address}" if last else "",
         text=f"{_channel_prefix(channel)}{last}" if last else "",
-        usual=False,
+        is_normal_state=False,
         code="semi-sync-timed-out",
     )
 
 
-def purged(channel: str, state: RelayState) -> Iterator[Observation]:
+def purged(channel: str, state: RelayState) -> Iterator[JournalObservation]:
     """Yield the name of a channel's oldest binlog file, which changes with each purge."""
     if state.files:
         first = state.files[0].served_name
         text = f"{_channel_prefix(channel)}binlog files before {first} were purged"
-        yield Observation(kind=KIND_PURGE, subject=channel, state=first, text=text)
+        yield JournalObservation(kind=KIND_PURGE, subject=channel, state=first, text=text)
 
 
 def _channel_prefix(channel: str) -> str:
@@ -139,57 +148,61 @@ def _channel_prefix(channel: str) -> str:
 
 def replicas(
     seen: Sequence["SeenReplica"], names: dict[int, str], archive: ArchiveData | None
-) -> Iterator[Observation]:
+) -> Iterator[JournalObservation]:
     """Yield the state of each known replica of all channels. `names` maps channel numbers to
     names.
     """
-    shown = ReplicaNames({"host": each.need.host, "uuid": each.need.replica} for each in seen)
+    shown = ReplicaNames(
+        {"host": each.retention_need.host, "uuid": each.retention_need.replica} for each in seen
+    )
     for replica in seen:
-        need = replica.need
+        need = replica.retention_need
         channel = names.get(need.channel)
         if channel is None:
             continue
-        name = shown.named(need.host, need.replica, channel)
-        is_purged = replica.is_cut_off and not replica_states.does_archive_serve_channel(
+        name = shown.format_replica_name(need.host, need.replica, channel)
+        is_purged = replica.needs_purged_file and not replica_states.does_archive_serve_channel(
             channel, archive
         )
-        state = replica_states.state_from_absence_cause(need.refusal, is_purged=is_purged)
+        state = replica_states.state_from_absence_cause(
+            need.dump_refusal_reason, is_purged=is_purged
+        )
         if state == "away" and need.seen_seconds_ago <= REPLICA_AWAY_AFTER_SECONDS:
             state = "attached"
-        yield Observation(
+        yield JournalObservation(
             kind=KIND_REPLICA,
             subject=f"{need.replica} {channel}".rstrip(),
             name=name,
             state=state,
             text=f"replica {name} is {state}{_REPLICA_STATE_EXPLANATIONS.get(state, '')}",
-            usual=state not in _REPLICA_STATE_EXPLANATIONS,
+            is_normal_state=state not in _REPLICA_STATE_EXPLANATIONS,
             code=replica_states.PROBLEM_CODE_BY_REPLICA_STATE.get(state, ""),
         )
 
 
-def problems(findings: Sequence[Finding]) -> list[Observation]:
+def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
     """Convert health problems to journal warnings, except the problems that the journal already
     records as the state of a member, source or replica.
 
     Replicas with the same problem share one line.
     """
-    found: dict[JournalSubjectKey, Observation] = {}
+    found: dict[JournalSubjectKey, JournalObservation] = {}
     for each in group_findings(each for each in findings if each.plural):
-        if each.code not in _CODES_WITHOUT_WARNING_LINE:
+        if each.code not in _PROBLEMS_JOURNALED_AS_STATE:
             observation = replace(_problem_to_observation(each), subject="replicas")
             found.setdefault(observation.key, observation)
     for each in findings:
-        if not each.plural and each.code not in _CODES_WITHOUT_WARNING_LINE:
+        if not each.plural and each.code not in _PROBLEMS_JOURNALED_AS_STATE:
             found.setdefault(_problem_to_observation(each).key, _problem_to_observation(each))
     return list(found.values())
 
 
-def _problem_to_observation(found: Finding) -> Observation:
-    return Observation(
+def _problem_to_observation(found: Finding) -> JournalObservation:
+    return JournalObservation(
         kind=KIND_WARNING,
         subject=found.subject,
         state="on",
         text=found.text,
-        usual=False,
+        is_normal_state=False,
         code=found.code,
     )

@@ -12,7 +12,7 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.pb.command_pb2 import JournalLine
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.journal import JOURNAL_LINES_MAX
 
 
@@ -23,7 +23,7 @@ class JournalReader:
 
     TAG = "audit"
 
-    def __init__(self, relays: Relays) -> None:
+    def __init__(self, relays: RelayStateMachine) -> None:
         self._relays = relays
 
     @Route(
@@ -39,10 +39,12 @@ class JournalReader:
         after: Annotated[int, Query(ge=0)] = 0,
         limit: Annotated[int, Query(ge=1, le=JOURNAL_LINES_MAX)] = JOURNAL_LINES_MAX,
     ) -> list[replies.JournalData]:
-        return lines(self._relays.state.journal, after=after, limit=limit)
+        return select_journal_entries(self._relays.state.journal, after=after, limit=limit)
 
 
-def lines(held: Sequence[JournalLine], *, after: int, limit: int) -> list[replies.JournalData]:
+def select_journal_entries(
+    held: Sequence[JournalLine], *, after: int, limit: int
+) -> list[replies.JournalData]:
     """Return the newest `limit` journal lines whose ids are greater than `after`, oldest first."""
     found = [line for line in held if line.time > after]
     return [

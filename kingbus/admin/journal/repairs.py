@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.journal.news import KIND_REPAIR, Observation
+from kingbus.admin.journal.news import KIND_DATA_REPAIR, JournalObservation
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.transport.errors import CallRefusedError
@@ -25,14 +25,15 @@ class RepairReporter:
     """Tells the leader when this node has repaired its own damaged data, and on the leader collects
     these reports for the event journal.
 
-    Every node runs `run` as a background task. The leader's journal writer calls `take`.
+    Every node runs `run` as a background task. The leader's journal writer calls
+    `pop_reported_repairs`.
     """
 
     def __init__(self, node: RaftDriver, transport: Transport) -> None:
         self._node = node
         self._transport = transport
         self._sender, self._unsent = trio.open_memory_channel[str](QUEUED_REPAIR_REPORTS_MAX)
-        self._heard: deque[Observation] = deque(maxlen=QUEUED_REPAIR_REPORTS_MAX)
+        self._heard: deque[JournalObservation] = deque(maxlen=QUEUED_REPAIR_REPORTS_MAX)
         transport.register(REPAIR_REPORT_RPC_METHOD, self._receive_repair_report)
 
     def record(self, text: str) -> None:
@@ -42,7 +43,7 @@ class RepairReporter:
         with suppress(trio.WouldBlock):
             self._sender.send_nowait(text)
 
-    def take(self) -> list[Observation]:
+    def pop_reported_repairs(self) -> list[JournalObservation]:
         """On the leader, return and clear the reports of data repairs that nodes have sent since
         the last call.
         """
@@ -78,6 +79,8 @@ class RepairReporter:
             )
         text = f"{member.name} {body.decode(errors='replace')}"
         self._heard.append(
-            Observation(kind=KIND_REPAIR, subject=member.name, state="repaired", text=text)
+            JournalObservation(
+                kind=KIND_DATA_REPAIR, subject=member.name, state="repaired", text=text
+            )
         )
         return b""

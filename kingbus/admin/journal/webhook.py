@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from kingbus.admin.api import replies
-from kingbus.admin.journal.reader import lines
+from kingbus.admin.journal.reader import select_journal_entries
 from kingbus.backoff import Backoff
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
 from kingbus.node.leadership import Leadership
-from kingbus.problems import OTHER, Problem
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
 from kingbus.security.certificate_files import set_chain_rules
 from kingbus.state.relay_state import RelayState
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kingbus.security.secrets import Secret
 
 JOURNAL_POLL_SECONDS: Final = 1.0
-NEW_LEADER_RESEND_SECONDS: Final = 60.0
+RESEND_AFTER_ELECTION_SECONDS: Final = 60.0
 WEBHOOK_REPLY_SECONDS_MAX: Final = 10.0
 RETRY_SECONDS_MAX: Final = 60.0
 EVENTS_PER_POST: Final = 100
@@ -69,7 +69,7 @@ class Webhook:
         """Yield a problem if the last delivery to the webhook has failed."""
         if self._problem:
             yield Problem(
-                code=OTHER,
+                code=GENERIC_WARNING_CODE,
                 text=f"events.webhook: {self._origin} does not accept events: {self._problem}",
                 action="check the program that receives the webhook, and the token in "
                 "events.token-file",
@@ -98,20 +98,20 @@ class Webhook:
                 self._problem = ""
 
     async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
-        sent = int((self._clock() - NEW_LEADER_RESEND_SECONDS) * 1e6)
+        sent = int((self._clock() - RESEND_AFTER_ELECTION_SECONDS) * 1e6)
         backoff = Backoff(2 * JOURNAL_POLL_SECONDS, RETRY_SECONDS_MAX)
         while self._leadership.term == term:
             held = self._state().journal
             waiting = [line for line in held if line.time > sent][:EVENTS_PER_POST]
             if waiting and await self._post_events(
-                client, lines(waiting, after=sent, limit=EVENTS_PER_POST)
+                client, select_journal_entries(waiting, after=sent, limit=EVENTS_PER_POST)
             ):
                 sent = waiting[-1].time
                 backoff.reset()
                 continue
             if not waiting:
                 backoff.reset()
-            with trio.move_on_after(backoff.next() if waiting else JOURNAL_POLL_SECONDS):
+            with trio.move_on_after(backoff.next_delay() if waiting else JOURNAL_POLL_SECONDS):
                 await self._leadership.wait_lost(term)
 
     async def _post_events(

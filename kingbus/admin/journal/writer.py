@@ -17,8 +17,8 @@ from kingbus.admin.journal.news import (
     KIND_REPLICA,
     KIND_SOURCE,
     KIND_WARNING,
-    ChangeTracker,
-    Observation,
+    JournalChangeDetector,
+    JournalObservation,
     build_journal_lines,
 )
 from kingbus.admin.status.examiner import ClusterHealthChecker
@@ -27,9 +27,13 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JournalLines
-from kingbus.relay.relays import Relays
-from kingbus.state.command import INSTANCES_VERSION, JOURNAL_VERSION, PROBLEM_CODES_VERSION
-from kingbus.state.instances import instances_of
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.state.command import (
+    MIN_VERSION_FOR_EVENT_JOURNAL,
+    MIN_VERSION_FOR_INSTANCE_LIST,
+    MIN_VERSION_FOR_PROBLEM_CODES,
+)
+from kingbus.state.instances import list_instances
 
 if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
@@ -38,7 +42,7 @@ CLUSTER_POLL_SECONDS: Final = 1.0
 REPLICA_CHECK_INTERVAL_SECONDS: Final = 5.0
 WARNING_CHECK_INTERVAL_SECONDS: Final = 30.0
 """The interval between checks for warnings. It is long because each check queries all members."""
-NEW_LEADER_GRACE_SECONDS: Final = 5.0
+NEW_LEADER_WARNING_DELAY_SECONDS: Final = 5.0
 """A new leader writes no warnings to the journal for this long, because it is still connecting to
 the source, and the failover processes (guards) are still connecting to it.
 """
@@ -58,11 +62,11 @@ class JournalWriter:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channels: Callable[[], Mapping[str, Channel]],
         seen: Callable[[], Sequence["SeenReplica"]],
         examiner: ClusterHealthChecker,
-        repairs: Callable[[], Sequence[Observation]] = tuple,
+        repairs: Callable[[], Sequence[JournalObservation]] = tuple,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._node = node
@@ -78,12 +82,12 @@ class JournalWriter:
         leadership = self._node.leadership
         while True:
             term = await leadership.wait_ready()
-            news = ChangeTracker(self._relays.state.journal)
+            news = JournalChangeDetector(self._relays.state.journal)
             next_replicas = trio.current_time()
-            next_warnings = next_replicas + NEW_LEADER_GRACE_SECONDS
+            next_warnings = next_replicas + NEW_LEADER_WARNING_DELAY_SECONDS
             while leadership.term == term:
                 now = trio.current_time()
-                if self._lowest_member_version >= JOURNAL_VERSION:
+                if self._lowest_member_version >= MIN_VERSION_FOR_EVENT_JOURNAL:
                     found = [*self._of_cluster(news), *self._repairs()]
                     if now >= next_replicas:
                         next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
@@ -99,13 +103,15 @@ class JournalWriter:
     @property
     def _lowest_member_version(self) -> int:
         members = (member.id for member in self._node.cluster)
-        return self._relays.state.lowest_version(members)
+        return self._relays.state.highest_common_format_version(members)
 
-    def _of_cluster(self, news: ChangeTracker) -> Iterator[Observation]:
+    def _of_cluster(self, news: JournalChangeDetector) -> Iterator[JournalObservation]:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
         channels = self._channels().items()
-        yield from news.of(KIND_LEADER, list(observations.leader(cluster, status)), now)
-        yield from news.of(
+        yield from news.find_changed_states(
+            KIND_LEADER, list(observations.observe_leader(cluster, status)), now
+        )
+        yield from news.find_changed_states(
             KIND_MEMBER,
             list(observations.members(cluster, status, self._relays.state.members)),
             now,
@@ -115,52 +121,57 @@ class JournalWriter:
             for name, each in channels
             for found in self._observe_channel_source(name, each, now)
         ]
-        yield from news.of(KIND_SOURCE, sources, now)
+        yield from news.find_changed_states(KIND_SOURCE, sources, now)
         purges = [
             observation
             for name, each in channels
             for observation in observations.purged(name, each.relay.state)
         ]
-        yield from news.of(KIND_PURGE, purges, now)
+        yield from news.find_changed_states(KIND_PURGE, purges, now)
 
     def _observe_channel_source(
         self, name: str, channel: Channel, now: float
-    ) -> Iterator[Observation]:
+    ) -> Iterator[JournalObservation]:
         """Yield journal observations about a channel's source, its promotions and its former
         sources, in chronological order.
         """
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
-        pulling = list(observations.source(name, state, receiver))
+        pulling = list(observations.observe_replication_state(name, state, receiver))
         story = PromotionJournal(name, self._relays.state.journal, now)
-        promotions = evidence.latest()
+        promotions = evidence.recent_promotions()
         yield from story.observe_promotion_steps(promotions, pulling, receiver.address)
         yield observations.observe_semi_sync_lapse(name, receiver)
-        yield from story.rewinds(evidence.rewinds)
-        is_recorded = self._lowest_member_version >= INSTANCES_VERSION
-        if state.choice and is_recorded and promotions and not story.waits(promotions[-1]):
-            entries = instances_of(state.choice, state.source_config)
-            presence = source.guards.former_sources()
+        yield from story.observe_undone_transactions(evidence.recent_undo_reports)
+        is_recorded = self._lowest_member_version >= MIN_VERSION_FOR_INSTANCE_LIST
+        if (
+            state.choice
+            and is_recorded
+            and promotions
+            and not story.awaits_guard_explanation(promotions[-1])
+        ):
+            entries = list_instances(state.choice, state.source_config)
+            presence = source.guards.former_source_states()
             yield from story.observe_old_sources(state.choice.promotion, entries, presence)
 
-    async def _find_replica_changes(self, news: ChangeTracker) -> list[Observation]:
+    async def _find_replica_changes(self, news: JournalChangeDetector) -> list[JournalObservation]:
         seen = self._seen()
-        needs_archive = any(replica.is_cut_off for replica in seen)
+        needs_archive = any(replica.needs_purged_file for replica in seen)
         archive = await self._examiner.archive() if needs_archive else None
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
-        return news.of(
+        return news.find_changed_states(
             KIND_REPLICA, list(observations.replicas(seen, names, archive)), self._clock()
         )
 
-    async def _find_warning_changes(self, news: ChangeTracker) -> list[Observation]:
+    async def _find_warning_changes(self, news: JournalChangeDetector) -> list[JournalObservation]:
         examination = await self._examiner.examine()
         status = examination.report["cluster_status"]
         silent = {each["name"] for each in status["members"] if each["problem"]} if status else ()
         found = observations.problems(examination.findings)
-        return news.of(KIND_WARNING, found, self._clock(), silent=silent)
+        return news.find_changed_states(KIND_WARNING, found, self._clock(), silent=silent)
 
     async def _replicate_journal_lines(
-        self, news: ChangeTracker, found: Sequence[Observation]
+        self, news: JournalChangeDetector, found: Sequence[JournalObservation]
     ) -> bool:
         """Replicate the journal lines. Return False if that fails, in which case the next check
         tries again.
@@ -168,7 +179,10 @@ class JournalWriter:
         state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0
         lines = build_journal_lines(
-            found, last, now, with_codes=self._lowest_member_version >= PROBLEM_CODES_VERSION
+            found,
+            last,
+            now,
+            with_codes=self._lowest_member_version >= MIN_VERSION_FOR_PROBLEM_CODES,
         )
         try:
             await propose(self._node, state, Command(journal=JournalLines(lines=lines)))
@@ -176,5 +190,5 @@ class JournalWriter:
             _log.debug("the journal is not replicated now", reason=str(error))
             await trio.sleep(CLUSTER_POLL_SECONDS)
             return False
-        news.note(found, now)
+        news.mark_as_recorded(found, now)
         return True

@@ -5,16 +5,16 @@ encryption key and TLS certificates.
 from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, PeerTls, ServerCertificate
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import ClusterSecret
 
 
-class KeyAnnouncements:
+class KeyAndCertificateAnnouncer:
     """Writes the id of the cluster's encryption key and the cluster's TLS settings to the Raft log.
     Each method returns once this node has applied the entry.
     """
 
-    def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
 

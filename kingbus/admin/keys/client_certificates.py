@@ -17,7 +17,7 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.pb.command_pb2 import ClusterKey, IssuedCertificates
-from kingbus.security.authority import Authority, ClientKey, Lineage
+from kingbus.security.authority import AuthorityLineage, ClientKey, ClusterCertificateAuthority
 from kingbus.security.revocations import Revocations
 
 CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
@@ -30,16 +30,16 @@ authority, unless an operator's CA file still names the old authority.
 """
 
 
-async def wait_for_ca_lineage(keys: KeyDistribution) -> Lineage:
+async def wait_for_ca_lineage(keys: KeyDistribution) -> AuthorityLineage:
     """Return the current certificate authority and its predecessors. Raises UnavailableError."""
-    await keys.wait()
-    lineage = keys.lineage
+    await keys.wait_for_cluster_key()
+    lineage = keys.client_ca_history
     assert lineage is not None, "it follows from the key"
     return lineage
 
 
 def issue_client_certificate(
-    authority: Authority, revoked: Revocations, request: schema.IssueCertificate
+    authority: ClusterCertificateAuthority, revoked: Revocations, request: schema.IssueCertificate
 ) -> dict[str, Any]:
     """Issue a certificate for a client, even if earlier ones with its name were revoked.
 
@@ -104,7 +104,7 @@ def record_ca_rotation(announced: ClusterKey) -> None:
     announced.issued.extend(left)
 
 
-def invalid_after_next_rotation(announced: ClusterKey) -> list[str]:
+def clients_expiring_at_next_rotation(announced: ClusterKey) -> list[str]:
     """Return the names of the clients whose TLS certificates are valid now, but would become
     invalid if the cluster's certificate authority were rotated once more.
     """
@@ -120,7 +120,7 @@ def list_client_certificates(announced: ClusterKey | None) -> list[replies.Clien
     now = time.time()
     expires = {each.name: each.expires for each in announced.issued if each.expires > now}
     revoked = {each.name: each.time for each in announced.revoked}
-    outdated = invalid_after_next_rotation(announced)
+    outdated = clients_expiring_at_next_rotation(announced)
     return [
         replies.ClientCertificateData(
             name=name,

@@ -19,11 +19,11 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import FormerAuthority, Lineage, Trust
-from kingbus.security.secrets import ClusterSecret, KeyNotKeptError, SecretError, WrongKeyError
+from kingbus.security.authority import AuthorityLineage, FormerAuthority, TrustedAuthorities
+from kingbus.security.secrets import ClusterKeyWriteError, ClusterSecret, SecretError, WrongKeyError
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.errors import CallRefusedError
@@ -55,7 +55,7 @@ class KeyDistribution:
         transport: Transport,
         state: Callable[[], RelayState],
         announce: Callable[[ClusterSecret], Awaitable[None]],
-        runner: Runner,
+        runner: ThreadRunner,
     ) -> None:
         self._path = path
         self._configured = configured
@@ -81,42 +81,50 @@ class KeyDistribution:
         return self._secret
 
     @property
-    def expected(self) -> ClusterSecret | None:
+    def expected_cluster_key(self) -> ClusterSecret | None:
         """The cluster key that this node expects to use. A key from `cluster-key-file` is returned
         even before the Raft log has confirmed it.
         """
         return self._secret if self._configured is not None else self.secret
 
     @property
-    def trust(self) -> Trust | None:
+    def peer_certificate_authorities(self) -> TrustedAuthorities | None:
         """The certificate authorities that verify TLS connections between nodes, or None until this
         node has the cluster key from which they are derived.
 
         During a key rotation they are derived from the former key, until all nodes have the new
         key.
         """
-        return Trust.of(self.secret, self._verified) if self.secret is not None else None
+        return (
+            TrustedAuthorities.from_key_announcement(self.secret, self._verified)
+            if self.secret is not None
+            else None
+        )
 
     @property
-    def lineage(self) -> Lineage | None:
+    def client_ca_history(self) -> AuthorityLineage | None:
         """The certificate authority that issues client certificates, together with the former
         authorities that it replaced. None if this node has no cluster key yet.
 
         With `cluster-key-file`, the authority is available even before the Raft log has confirmed
         the key.
         """
-        trust, announced = self.trust, self._verified
+        trust, announced = self.peer_certificate_authorities, self._verified
         if trust is None or announced is None:
-            return Lineage(trust=Trust(secret=self.expected)) if self.expected else None
+            return (
+                AuthorityLineage(trust=TrustedAuthorities(secret=self.expected_cluster_key))
+                if self.expected_cluster_key
+                else None
+            )
         former = (
             FormerAuthority(
                 certificate=each.certificate,
-                successor=each.successor,
-                ends_clients=each.ends_clients,
+                successor_certificate=each.successor,
+                refuses_client_certificates=each.ends_clients,
             )
             for each in announced.former_authorities
         )
-        return Lineage(trust=trust, former=tuple(former))
+        return AuthorityLineage(trust=trust, former=tuple(former))
 
     @property
     def key_ids(self) -> list[str]:
@@ -131,7 +139,7 @@ class KeyDistribution:
         """Whether the key comes from `cluster-key-file`."""
         return self._configured is not None
 
-    async def wait(self) -> ClusterSecret:
+    async def wait_for_cluster_key(self) -> ClusterSecret:
         """Wait for the cluster key and return it. Raises UnavailableError if it does not arrive in
         time.
         """
@@ -142,11 +150,11 @@ class KeyDistribution:
             return secret
         raise UnavailableError("this node does not have the cluster key yet")
 
-    async def in_use(self) -> bytes:
+    async def export_keys_for_peer(self) -> bytes:
         """Return the cluster key for a joining node, followed by the former key during a rotation,
-        in the format of `ClusterSecret.received`. Waits briefly if this node has no key yet.
+        in the format of `ClusterSecret.from_peer_reply`. Waits briefly if this node has no key yet.
         """
-        secret, trust = await self.wait(), self.trust
+        secret, trust = await self.wait_for_cluster_key(), self.peer_certificate_authorities
         if trust is None or trust.next_secret is None:
             return secret.key
         # A key rotation is in progress. Send the former cluster key too, because the nodes' TLS
@@ -164,9 +172,9 @@ class KeyDistribution:
         if self._configured is None and not self._path.exists():
             return
         try:
-            self._secret = await self._read()
+            self._secret = await self._read_key_file()
             if announced is not None and not self._may_be_outdated_announcement(announced):
-                await self._take(self._secret.taken(announced), announced)
+                await self._install_verified_key(self._secret.taken(announced), announced)
         except SecretError as error:
             if self._configured is not None and isinstance(error, WrongKeyError):
                 raise self._wrong_key_error(error) from error
@@ -175,7 +183,7 @@ class KeyDistribution:
             # The key file in the data directory is unreadable or has the wrong key. Do not stop the
             # node, because it can request the right cluster key from the other nodes.
             self._secret = None
-        except KeyNotKeptError as error:
+        except ClusterKeyWriteError as error:
             assert announced is not None, "otherwise nothing is written"
             _log.error("the cluster's new key is not used yet", reason=str(error))
             # The new cluster key could not be saved to disk, so keep using the former key. Remember
@@ -189,22 +197,22 @@ class KeyDistribution:
         """
         if self._configured is None or self._secret is None:
             return
-        read = await self._read()
+        read = await self._read_key_file()
         # Keep using the key that the Raft log names, even if it is no longer in the file.
-        self._secret = read.chosen(self._secret.key_id) or self._secret
+        self._secret = read.with_current_key(self._secret.key_id) or self._secret
 
     async def prepare_next_key(self) -> ClusterSecret:
         """Return the key to rotate to: the first key in `cluster-key-file`, or else a newly
         generated and stored key.
         """
-        present = await self.wait()
+        present = await self.wait_for_cluster_key()
         if self._configured is None:
             made = ClusterSecret.generate()
             both = present.with_other_key(made)
             await self._runner(both.store, self._path)
             self._secret = both
             return made
-        return await self._read()
+        return await self._read_key_file()
 
     async def step(self) -> None:
         """Load, announce or request the cluster key, whichever is needed. This does not block for
@@ -226,9 +234,9 @@ class KeyDistribution:
             except WrongKeyError:
                 secret = await self._handle_unknown_key(announced)
         if secret is None:
-            secret = await self._ask(announced)
+            secret = await self._request_key_from_peers(announced)
         if secret is not None:
-            await self._take(secret, announced)
+            await self._install_verified_key(secret, announced)
 
     def _may_be_outdated_announcement(self, announced: ClusterKey) -> bool:
         """Return whether the key that the Raft log names may be outdated, because this node is
@@ -239,7 +247,7 @@ class KeyDistribution:
         node, secret = self._node, self._secret
         if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
             return False
-        if node.is_behind_members:
+        if node.is_behind_known_membership:
             return True
         # The first key in `cluster-key-file` differs from the current key. If this node has already
         # reported that key to the cluster, an operator added it for a coming rotation, so the Raft
@@ -261,11 +269,11 @@ class KeyDistribution:
             _log.warning("the cluster has another key; requesting it")
             return None
         try:
-            return (await self._read()).taken(announced)
+            return (await self._read_key_file()).taken(announced)
         except WrongKeyError as error:
             raise self._wrong_key_error(error) from error
 
-    async def _take(self, secret: ClusterSecret, announced: ClusterKey) -> None:
+    async def _install_verified_key(self, secret: ClusterSecret, announced: ClusterKey) -> None:
         if self._configured is None and (
             self._secret is None or secret.key_ids != self._secret.key_ids
         ):
@@ -275,7 +283,7 @@ class KeyDistribution:
         self._secret, self._verified = secret, announced
         self._known.notify()
 
-    async def _read(self) -> ClusterSecret:
+    async def _read_key_file(self) -> ClusterSecret:
         return await self._runner(ClusterSecret.load, self._configured or self._path)
 
     def _wrong_key_error(self, error: SecretError) -> WrongKeyError:
@@ -291,7 +299,7 @@ class KeyDistribution:
         await self._announce(self._secret)
         _log.info("cluster key announced", key_id=self._secret.key_id)
 
-    async def _ask(self, announced: ClusterKey) -> ClusterSecret | None:
+    async def _request_key_from_peers(self, announced: ClusterKey) -> ClusterSecret | None:
         status = self._node.status()
         others = [member.id for member in self._node.cluster if member.id != status.member_id]
         # Ask the leader first, because it already uses the key.
@@ -303,7 +311,7 @@ class KeyDistribution:
                 )
                 if reply.status != 200:
                     continue
-                secret = ClusterSecret.received(reply.body)
+                secret = ClusterSecret.from_peer_reply(reply.body)
                 secret.verify(announced)
             except KingbusError as error:
                 _log.debug("no cluster key", peer=f"{member_id:x}", reason=str(error))
@@ -316,4 +324,4 @@ class KeyDistribution:
         """Answer another member's request for the key; the transport allows only members."""
         if self.secret is None:
             raise CallRefusedError(404, "this member does not have the cluster key yet")
-        return await self.in_use()
+        return await self.export_keys_for_peer()

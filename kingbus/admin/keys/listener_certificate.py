@@ -13,7 +13,7 @@ from typing import Protocol
 
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.log import get_logger
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerCertificate
 from kingbus.replicas.server.certificate import GeneratedCertificate
@@ -52,7 +52,7 @@ class ListenerCertificate:
         lowest_version: Callable[[], int],
         announce: Callable[[ServerCertificate], Awaitable[None]],
         listeners: CertificateConsumer,
-        runner: Runner,
+        runner: ThreadRunner,
     ) -> None:
         self._node = node
         self._keys = keys
@@ -68,15 +68,17 @@ class ListenerCertificate:
         """Install the TLS certificate that the Raft log stores for the replica ports, or generate
         one if there is none yet. Call this before clients can connect.
         """
-        await self._take()
+        await self._install_stored_certificate()
         if self._shown is None:
-            await self._use(await self._runner(GeneratedCertificate.make, _utc_now()))
+            await self._install_on_listeners(
+                await self._runner(GeneratedCertificate.generate_first, _utc_now())
+            )
 
-    async def step(self) -> None:
+    async def maintain_certificate(self) -> None:
         """On the leader, store, re-encrypt or renew the cluster's TLS certificate for the replica
         ports, if necessary. This does not block for long.
         """
-        await self._take()
+        await self._install_stored_certificate()
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
@@ -85,17 +87,19 @@ class ListenerCertificate:
             # the command.
             return
         if self._state().server_certificate is None:
-            await self._announce(shown.sealed(secret))
+            await self._announce(shown.to_encrypted_record(secret))
             _log.info("the cluster has a certificate for its listeners")
         elif self._taken is not None and self._taken.key.key_id != secret.key_id:
-            await self._announce(replace(shown, number=shown.number + 1).sealed(secret))
-        elif self._taken is not None and shown.is_due(_utc_now()):
+            await self._announce(
+                replace(shown, number=shown.number + 1).to_encrypted_record(secret)
+            )
+        elif self._taken is not None and shown.is_due_for_renewal(_utc_now()):
             renewed = await self._runner(shown.renewed, _utc_now())
-            await self._announce(renewed.sealed(secret))
+            await self._announce(renewed.to_encrypted_record(secret))
             _log.info("the certificate of the listeners was renewed", number=renewed.number)
-        await self._take()
+        await self._install_stored_certificate()
 
-    async def _take(self) -> None:
+    async def _install_stored_certificate(self) -> None:
         """Install the TLS certificate from the Raft log, if there is one and this node has the
         cluster key to decrypt it.
         """
@@ -103,15 +107,15 @@ class ListenerCertificate:
         if stored is None or stored is self._taken or secret is None:
             return
         try:
-            made = GeneratedCertificate.opened(stored, secret)
+            made = GeneratedCertificate.from_encrypted_record(stored, secret)
         except WrongKeyError as error:
             _log.error("this node cannot use the cluster's certificate", reason=str(error))
         else:
             if made != self._shown:
-                await self._use(made)
+                await self._install_on_listeners(made)
         self._taken = stored
 
-    async def _use(self, made: GeneratedCertificate) -> None:
+    async def _install_on_listeners(self, made: GeneratedCertificate) -> None:
         await self._listeners.show(made)
         self._shown = made
 

@@ -30,7 +30,7 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import (
     CA_ROTATIONS_MAX,
-    invalid_after_next_rotation,
+    clients_expiring_at_next_rotation,
     issue_client_certificate,
     list_client_certificates,
     record_ca_rotation,
@@ -48,9 +48,9 @@ from kingbus.pb.command_pb2 import (
     MemberAttributes,
     RevokedCertificates,
 )
-from kingbus.problems import OTHER, Problem
-from kingbus.relay.relays import Relays
-from kingbus.security.authority import Authority, Trust
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
 from kingbus.security.revocations import Revocations
 from kingbus.state.command import version_needed
 from kingbus.state.contents import copy_protobuf_message
@@ -65,7 +65,7 @@ KEY_IDS_VERSION: Final = version_needed(
 """The lowest Raft command version with which nodes can report the ids of the cluster keys that they
 have.
 """
-SERIAL_PREFIX_VERSION: Final = version_needed(
+REVOKE_BY_SERIAL_MIN_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
 FORMER_AUTHORITIES_MAX: Final = 4
@@ -93,7 +93,7 @@ class KeyRotationOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         keys: KeyDistribution,
         reseal_passwords: Callable[[], Awaitable[None]],
     ) -> None:
@@ -110,13 +110,13 @@ class KeyRotationOperations:
         tag="node",
         role=Role.NONE,
         summary="The cluster's certificate authority",
-        of_no_channel=True,
+        reveals_no_channel_data=True,
     )
     def authority(self) -> replies.AuthorityData:
         """Return the certificate authorities that verify members and admin APIs. Raises
         UnavailableError.
         """
-        lineage = self.keys.lineage
+        lineage = self.keys.client_ca_history
         if lineage is None:
             raise UnavailableError(
                 "this node does not have the cluster key yet",
@@ -126,7 +126,7 @@ class KeyRotationOperations:
         return replies.AuthorityData(
             identity=hashlib.sha256(b"identity %d" % drawn).hexdigest()[:32] if drawn else None,
             fingerprint=lineage.trust.authority.fingerprint,
-            certificate=lineage.trust.accepted(),
+            certificate=lineage.trust.accepted_authorities_pem(),
             former=[ssl.DER_cert_to_PEM_cert(each.certificate) for each in lineage.former],
         )
 
@@ -169,7 +169,7 @@ class KeyRotationOperations:
             await catch_up(self._node)
         return self._relays.state.cluster_key
 
-    async def _with_key_id(self, request: schema.RotateKey) -> schema.RotateKey:
+    async def _add_current_key_id(self, request: schema.RotateKey) -> schema.RotateKey:
         """Add the current key's id to the request, so that a repeated request does not rotate a
         second time.
         """
@@ -187,8 +187,8 @@ class KeyRotationOperations:
         "that are down receive the key when they return.",
         body_is_optional=True,
         reply=replies.RotatedKeyData,
-        failures=(409, 503),
-        prepare=_with_key_id,
+        error_statuses=(409, 503),
+        prepare_request_method=_add_current_key_id,
     )
     async def rotate_key(self, request: schema.RotateKey) -> dict[str, Any]:
         """Start rotating the cluster's encryption key, to the first key in `cluster-key-file` or
@@ -198,10 +198,10 @@ class KeyRotationOperations:
         safely be repeated.
         """
         async with self._lock:
-            former, present = await self.keys.wait(), self._relays.state.cluster_key
+            former, present = await self.keys.wait_for_cluster_key(), self._relays.state.cluster_key
             if request.key_id and present and present.key_id != request.key_id:
-                return self._changed(present)
-            announced = self._settled()
+                return self._rotated_key_reply(present)
+            announced = self._require_no_rotation_running()
             _check_client_certs_survive(announced, request)
             key = await self.keys.prepare_next_key()
             if key.key_id == announced.key_id:
@@ -225,16 +225,18 @@ class KeyRotationOperations:
             change.issued.extend(announced.issued)
             await self._propose_key_record(change)
             _log.info("changing the cluster key", key_id=key.key_id, former=former.key_id)
-            return self._changed(change)
+            return self._rotated_key_reply(change)
 
-    def _changed(self, announced: ClusterKey) -> dict[str, Any]:
+    def _rotated_key_reply(self, announced: ClusterKey) -> dict[str, Any]:
         return replies.RotatedKeyData(
             key_id=announced.key_id,
             waits_for=self._members_not_using(announced.key_id),
-            clients=invalid_after_next_rotation(announced),
+            clients=clients_expiring_at_next_rotation(announced),
         ).model_dump()
 
-    async def _with_generation(self, request: schema.RotateAuthority) -> schema.RotateAuthority:
+    async def _add_current_ca_generation(
+        self, request: schema.RotateAuthority
+    ) -> schema.RotateAuthority:
         """Add the certificate authority's current generation number to a request to rotate it. If
         the request is then repeated, the leader sees that this generation is gone and does not
         rotate a second time.
@@ -253,8 +255,8 @@ class KeyRotationOperations:
         "each other's earlier certificates.",
         body_is_optional=True,
         reply=replies.RotatedAuthorityData,
-        failures=(409, 503),
-        prepare=_with_generation,
+        error_statuses=(409, 503),
+        prepare_request_method=_add_current_ca_generation,
     )
     async def rotate_authority(self, request: schema.RotateAuthority) -> dict[str, Any]:
         """Replace the certificate authority that signs the nodes' TLS certificates with its next
@@ -264,13 +266,19 @@ class KeyRotationOperations:
         request can safely be repeated.
         """
         async with self._lock:
-            secret, announced = await self.keys.wait(), copy_protobuf_message(self._settled())
+            secret, announced = (
+                await self.keys.wait_for_cluster_key(),
+                copy_protobuf_message(self._require_no_rotation_running()),
+            )
             present = max(announced.generation, 1)
             if request.generation and present != request.generation:
                 return _rotated_authority_reply(announced)
             _check_client_certs_survive(announced, request)
             announced.generation = present + 1
-            former, coming = (Authority.of(secret, each) for each in (present, present + 1))
+            former, coming = (
+                ClusterCertificateAuthority.derive_from_cluster_key(secret, each)
+                for each in (present, present + 1)
+            )
             _record_former_authority(announced, former, coming)
             await self._propose_key_record(announced)
             _log.info("issuing new certificates for the members", generation=announced.generation)
@@ -279,7 +287,7 @@ class KeyRotationOperations:
     @property
     def revoked(self) -> Revocations:
         """The revoked client certificates, as known to this node."""
-        return Revocations.of(self._relays.state.cluster_key)
+        return Revocations.from_key_announcement(self._relays.state.cluster_key)
 
     @LeaderRoute(
         "POST",
@@ -297,11 +305,13 @@ class KeyRotationOperations:
         """Issue a certificate for a client. Raises BadRequestError and ConflictError."""
         async with self._lock:
             secret, announced = (
-                await self.keys.wait(),
+                await self.keys.wait_for_cluster_key(),
                 copy_protobuf_message(self._require_key_record()),
             )
             issued = issue_client_certificate(
-                Trust.of(secret, announced).authority, self.revoked, request
+                TrustedAuthorities.from_key_announcement(secret, announced).authority,
+                self.revoked,
+                request,
             )
             record_issued_certificate(announced, request.name, ttl=request.ttl)
             await self._propose_key_record(announced)
@@ -327,7 +337,7 @@ class KeyRotationOperations:
         async with self._lock:
             # Wait for the cluster key, because a new cluster has none until after its first
             # election.
-            await self.keys.wait()
+            await self.keys.wait_for_cluster_key()
             announced = copy_protobuf_message(self._require_key_record())
             known = {each.name for each in announced.issued}
             known.update(each.name for each in announced.revoked)
@@ -352,7 +362,10 @@ class KeyRotationOperations:
     def _build_revocation(self, name: str) -> RevokedCertificates:
         members = [member.id for member in self._node.cluster]
         now = int(time.time())
-        if self._relays.state.lowest_version(members) >= SERIAL_PREFIX_VERSION:
+        if (
+            self._relays.state.highest_common_format_version(members)
+            >= REVOKE_BY_SERIAL_MIN_VERSION
+        ):
             return RevokedCertificates(name=name, time=now, serial_prefix=secrets.randbits(63) + 1)
         # Some node runs an older kingbus version, which can only revoke certificates by their time
         # of issue, and a revocation cannot wait for an upgrade. Use a later time than this name's
@@ -389,7 +402,7 @@ class KeyRotationOperations:
             settled = copy_protobuf_message(self._require_key_record())
             for of_former in ("former_id", "handed", "generation"):
                 settled.ClearField(of_former)
-            former = secret.chosen(announced.former_id)
+            former = secret.with_current_key(announced.former_id)
             # If the operator has already removed the former key from cluster-key-file, its
             # certificate authority can no longer be derived. Drop the records of former authorities
             # and of the client certificates that they issued.
@@ -397,12 +410,16 @@ class KeyRotationOperations:
                 settled.ClearField("former_authorities")
                 settled.ClearField("issued")
             else:
-                before = Authority.of(former, max(announced.generation, 1))
-                _record_former_authority(settled, before, Authority.of(secret))
+                before = ClusterCertificateAuthority.derive_from_cluster_key(
+                    former, max(announced.generation, 1)
+                )
+                _record_former_authority(
+                    settled, before, ClusterCertificateAuthority.derive_from_cluster_key(secret)
+                )
                 # Anyone with the former cluster key could forge client certificates, which the
                 # admin API accepts instead of passwords. So stop accepting the former authority's
                 # client certificates, unless some client still has no newer certificate.
-                settled.former_authorities[0].ends_clients = not invalid_after_next_rotation(
+                settled.former_authorities[0].ends_clients = not clients_expiring_at_next_rotation(
                     settled
                 )
             await self._propose_key_record(settled)
@@ -422,7 +439,7 @@ class KeyRotationOperations:
             return
         if lacking := self._members_not_using(announced.key_id):
             yield Problem(
-                code=OTHER,
+                code=GENERIC_WARNING_CODE,
                 text=f"the key rotation is waiting for {', '.join(lacking)}: no new cluster "
                 "key yet on these nodes, so certificates derived from the former key stay "
                 "valid",
@@ -440,7 +457,7 @@ class KeyRotationOperations:
             raise UnavailableError("the cluster has no key yet")
         return announced
 
-    def _settled(self) -> ClusterKey:
+    def _require_no_rotation_running(self) -> ClusterKey:
         """Return the Raft log's record of the cluster key. Raises ConflictError while a key
         rotation is in progress.
         """
@@ -482,14 +499,16 @@ def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> lis
     )
 
 
-def _record_former_authority(announced: ClusterKey, former: Authority, present: Authority) -> None:
+def _record_former_authority(
+    announced: ClusterKey, former: ClusterCertificateAuthority, present: ClusterCertificateAuthority
+) -> None:
     """When the certificate authority is rotated, save the former authority's certificate with a
     signed proof that `present` succeeds it. Clients that trust only the former authority use the
     proof to accept the new one.
     """
     noted = former.with_successor(present)
     known = [
-        FormerAuthority(certificate=noted.certificate, successor=noted.successor),
+        FormerAuthority(certificate=noted.certificate, successor=noted.successor_certificate),
         *announced.former_authorities,
     ]
     announced.ClearField("former_authorities")
@@ -499,7 +518,8 @@ def _record_former_authority(announced: ClusterKey, former: Authority, present: 
 
 def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
     return replies.RotatedAuthorityData(
-        generation=max(announced.generation, 1), clients=invalid_after_next_rotation(announced)
+        generation=max(announced.generation, 1),
+        clients=clients_expiring_at_next_rotation(announced),
     ).model_dump()
 
 
@@ -509,7 +529,7 @@ def _check_client_certs_survive(
     """Raise ConflictError if the rotation would invalidate client certificates, unless it is
     forced.
     """
-    ended = invalid_after_next_rotation(announced)
+    ended = clients_expiring_at_next_rotation(announced)
     if ended and not request.force:
         raise ConflictError(
             "the rotation was refused, because it would end the certificates of clients: "

@@ -9,14 +9,14 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common import views
-from kingbus.admin.common.audit import Audit, redact_request_body
+from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
     AppliedState,
-    Call,
+    HttpRequestContext,
     LeaderCall,
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -28,7 +28,7 @@ from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, MemberAttributes
 from kingbus.problems import LOGIN_REFUSAL_CODES, SELF_REMOVAL_AUDIT_TEXT, Problem
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import WrongKeyError
 from kingbus.state.authentication import merge_stored_authentication
 
@@ -42,7 +42,7 @@ def member_list_from_state(applied: AppliedState, _body: object) -> list[dict[st
     """Build the member list from the applied state, as the leader returns it for most membership
     changes.
     """
-    found = views.members(applied.cluster, applied.state)
+    found = views.describe_members(applied.cluster, applied.cluster_wide_state)
     return [member.model_dump(by_alias=True) for member in found]
 
 
@@ -72,12 +72,12 @@ class MemberOperations:
         *,
         name: str,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         keys: KeyDistribution,
         dial_back: Callable[..., Awaitable[None]],
         drain: Callable[[int], Awaitable[None]],
         forward: Forward,
-        audit: Audit,
+        audit: AuditLogWriter,
         renewal: MemberReplacement,
         source_problems: Callable[[], Iterable[Problem]],
     ) -> None:
@@ -97,8 +97,8 @@ class MemberOperations:
         "/cluster",
         role=Role.READ,
         summary="List the cluster's members, and show which is the leader",
-        of_no_channel=True,
-        of_no_table=True,
+        reveals_no_channel_data=True,
+        reveals_no_table_data=True,
     )
     def cluster(self) -> list[replies.ClusterMemberData]:
         return views.describe_members_with_status(
@@ -110,11 +110,11 @@ class MemberOperations:
         "/members",
         role=Role.READ,
         summary="The members",
-        of_no_channel=True,
-        of_no_table=True,
+        reveals_no_channel_data=True,
+        reveals_no_table_data=True,
     )
     def list_members(self) -> list[replies.MemberData]:
-        return views.members(self._node.cluster, self._relays.state)
+        return views.describe_members(self._node.cluster, self._relays.state)
 
     def _member_list_as_json(self) -> list[dict[str, Any]]:
         return [member.model_dump(by_alias=True) for member in self.list_members()]
@@ -122,7 +122,7 @@ class MemberOperations:
     def _find_member(self, name: str) -> Member:
         return self._node.cluster.find(name)
 
-    def _check_leadership_can_move(self) -> None:
+    def _check_new_leader_can_replicate(self) -> None:
         """Raise ConflictError if the source currently refuses the relay's login. The present leader
         may still have a working connection, but a new leader would have to log in again and could
         not replicate.
@@ -134,7 +134,9 @@ class MemberOperations:
                     hint=each.advice,
                 )
 
-    def _with_callers_host(self, request: schema.AddMember, call: Call) -> schema.AddMember:
+    def _resolve_wildcard_peer_url(
+        self, request: schema.AddMember, call: HttpRequestContext
+    ) -> schema.AddMember:
         try:
             return request.seen_from(call.host)
         except ValueError as error:
@@ -148,9 +150,11 @@ class MemberOperations:
         reply=list[replies.MemberData],
         needs_peer_port=True,
         dials=("peer_url",),
-        prepare=_with_callers_host,
-        repeat=RepeatedRequestRule(
-            refused=409, is_done=was_member_added, answer=member_list_from_state
+        prepare_request_method=_resolve_wildcard_peer_url,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=409,
+            is_done=was_member_added,
+            build_success_reply=member_list_from_state,
         ),
     )
     async def add(self, request: schema.AddMember) -> list[dict[str, Any]]:
@@ -199,7 +203,11 @@ class MemberOperations:
         if not request.key_id:
             return
         announced = self._relays.state.cluster_key
-        key_id = announced.key_id if announced is not None else (await self._keys.wait()).key_id
+        key_id = (
+            announced.key_id
+            if announced is not None
+            else (await self._keys.wait_for_cluster_key()).key_id
+        )
         if request.key_id != key_id:
             raise ConflictError(
                 f"{request.name} has cluster key {request.key_id}, but the cluster has {key_id}",
@@ -212,7 +220,7 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Move a member to another peer URL",
         reply=list[replies.MemberData],
-        failures=_MEMBER_ROUTE_ERROR_STATUSES,
+        error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("new_peer_url",),
     )
@@ -225,8 +233,8 @@ class MemberOperations:
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
         return self._member_list_as_json()
 
-    async def _audit_if_leaving(
-        self, request: schema.RemoveMember | schema.ReplaceMember, call: Call
+    async def _audit_own_removal(
+        self, request: schema.RemoveMember | schema.ReplaceMember, call: HttpRequestContext
     ) -> schema.RemoveMember | schema.ReplaceMember:
         """Audit a request to remove this node in advance, because a removed node cannot write to
         the audit log.
@@ -234,7 +242,7 @@ class MemberOperations:
         member_id = request.id if isinstance(request, schema.RemoveMember) else None
         own_id = schema.member_id_text(self._node.status().member_id)
         if (member_id == own_id) if member_id else (request.name == self._name):
-            await self._audit.note(
+            await self._audit.record_request(
                 who=call.caller.name,
                 address=call.host or "",
                 action=call.action,
@@ -249,9 +257,11 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Remove a member",
         reply=list[replies.MemberData],
-        failures=_MEMBER_ROUTE_ERROR_STATUSES,
-        prepare=_audit_if_leaving,
-        repeat=RepeatedRequestRule(refused=410, answer=member_list_from_state),
+        error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
+        prepare_request_method=_audit_own_removal,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=410, build_success_reply=member_list_from_state
+        ),
     )
     async def remove(self, request: schema.RemoveMember) -> list[dict[str, Any]]:
         if request.id is not None:
@@ -262,7 +272,7 @@ class MemberOperations:
         if request.peer_url is not None and normalize_url(request.peer_url) not in member.peer_urls:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
         if member.name == self._name:
-            self._check_leadership_can_move()
+            self._check_new_leader_can_replicate()
         # Check that the member may be removed before its replicas are sent to other nodes.
         await self._node.membership.check_removal(member.id)
         await self._drain(member.id)
@@ -276,7 +286,7 @@ class MemberOperations:
         role=Role.ADMIN,
         summary="Make a learner a voter",
         reply=list[replies.MemberData],
-        failures=_MEMBER_ROUTE_ERROR_STATUSES,
+        error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def promote(self, request: schema.NameMember) -> list[dict[str, Any]]:
         member = self._find_member(request.name)
@@ -288,12 +298,12 @@ class MemberOperations:
                 _log.info("member promoted", name=member.name)
         return self._member_list_as_json()
 
-    async def _before_replacing(
-        self, request: schema.ReplaceMember, call: Call
+    async def _prepare_replace_request(
+        self, request: schema.ReplaceMember, call: HttpRequestContext
     ) -> schema.ReplaceMember:
         if request.new_name is None:
-            return self._renewal.completed(request)
-        await self._audit_if_leaving(request, call)
+            return self._renewal.add_member_details_to_request(request)
+        await self._audit_own_removal(request, call)
         return request
 
     @LeaderRoute(
@@ -303,21 +313,23 @@ class MemberOperations:
         summary="Replace a cluster member with an empty node of the same name, or with "
         "another node",
         reply=list[replies.MemberData],
-        failures=_MEMBER_ROUTE_ERROR_STATUSES,
+        error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("peer_url",),
-        prepare=_before_replacing,
-        repeat=RepeatedRequestRule(
-            refused=410, is_done=_was_member_replaced, answer=member_list_from_state
+        prepare_request_method=_prepare_replace_request,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=410,
+            is_done=_was_member_replaced,
+            build_success_reply=member_list_from_state,
         ),
     )
     async def replace(self, request: schema.ReplaceMember) -> list[dict[str, Any]]:
         if request.new_name is None:
-            await self._renewal.renew(request)
+            await self._renewal.replace_with_empty_node(request)
             return self._member_list_as_json()
         replaced = self._find_member(request.name)
         if replaced.name == self._name:
-            self._check_leadership_can_move()
+            self._check_new_leader_can_replicate()
         await revoke_used_tokens(self._node, self._relays, request.new_name)
         member = await self._node.membership.replace(
             replaced.id,
@@ -335,7 +347,7 @@ class MemberOperations:
         summary="Transfer leadership",
         body_is_optional=True,
         reply=replies.LeaderData,
-        failures=_MEMBER_ROUTE_ERROR_STATUSES,
+        error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
     async def transfer(self, request: schema.TransferLeader) -> dict[str, Any]:
         """Transfer the Raft leadership to another member, and return the new leader's id and
@@ -345,7 +357,7 @@ class MemberOperations:
         if target is not None and target.learner:
             raise ConflictError(f"member {target.name} is a learner and cannot lead")
         if target is None or target.name != self._name:
-            self._check_leadership_can_move()
+            self._check_new_leader_can_replicate()
         leader_id = await self._node.handover.transfer(target.id if target else None)
         leader = self._node.cluster.require(leader_id)
         data = replies.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)

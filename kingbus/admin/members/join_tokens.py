@@ -30,13 +30,13 @@ from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.token_text import TokenText, hash_of, id_of, new_secret
 from kingbus.admin.api.validation import validated
 from kingbus.admin.common import views
-from kingbus.admin.common.audit import Audit
+from kingbus.admin.common.audit import AuditLogWriter
 from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
-    Call,
+    HttpRequestContext,
     LeaderCall,
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -50,7 +50,7 @@ from kingbus.membership.errors import JointConfigurationError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import Secret
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.join_tokens import describe_join_token_limit
@@ -77,7 +77,7 @@ class JoinTokens:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         keys: KeyDistribution,
         members: MemberOperations,
         forward: Forward,
@@ -97,7 +97,7 @@ class JoinTokens:
         """List the join tokens, newest first."""
         tokens = self._relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
-        return [views.join_token(each, time.time()) for each in newest]
+        return [views.describe_join_token(each, time.time()) for each in newest]
 
     @Route(
         "POST",
@@ -105,7 +105,7 @@ class JoinTokens:
         role=Role.ADMIN,
         summary="Create a token with which one node may join",
         body_is_optional=True,
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
         """Create a join token, generating the secret unless the client did. The leader gets only
@@ -145,7 +145,7 @@ class JoinTokens:
         await self._propose_join_token(token)
         _log.info("join token created", id=token.id, learner=token.learner)
         return {
-            **views.join_token(token, now).model_dump(),
+            **views.describe_join_token(token, now).model_dump(),
             "fingerprint": authority.fingerprint,
         }
 
@@ -154,9 +154,10 @@ class JoinTokens:
         _JOIN_TOKENS_PATH,
         role=Role.ADMIN,
         summary="Revoke a join token",
-        reply_from=list_tokens,
-        repeat=RepeatedRequestRule(
-            refused=404, is_done=lambda applied, body: body["id"] not in applied.state.join_tokens
+        build_reply_method=list_tokens,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=404,
+            is_done=lambda applied, body: body["id"] not in applied.cluster_wide_state.join_tokens,
         ),
     )
     async def revoke(self, request: schema.NameToken) -> str:
@@ -167,7 +168,9 @@ class JoinTokens:
         _log.info("join token revoked", id=request.id)
         return ""
 
-    def _with_callers_address(self, result: dict[str, Any], call: Call) -> dict[str, Any]:
+    def _add_client_ip_to_reply(
+        self, result: dict[str, Any], call: HttpRequestContext
+    ) -> dict[str, Any]:
         return {**result, "address": call.host}
 
     @LeaderRoute(
@@ -179,8 +182,8 @@ class JoinTokens:
         "the fingerprint in its token.",
         reply=replies.IntroductionData,
         changes_nothing=True,
-        of_no_channel=True,
-        reply_from=_with_callers_address,
+        reveals_no_channel_data=True,
+        build_reply_method=_add_client_ip_to_reply,
     )
     async def introduce(self, request: schema.NameToken) -> dict[str, Any]:
         """Return the certificate authority and the peer URLs that a node needs before it presents
@@ -194,7 +197,10 @@ class JoinTokens:
             "cluster_id": f"{self._node.cluster.cluster_id:x}",
             "authority": lineage.trust.authority.certificate(),
             "former": [
-                [ssl.DER_cert_to_PEM_cert(der) for der in (each.certificate, each.successor)]
+                [
+                    ssl.DER_cert_to_PEM_cert(der)
+                    for der in (each.certificate, each.successor_certificate)
+                ]
                 for each in lineage.former
             ],
             "peer_urls": [url for each in members for url in each.peer_urls],
@@ -204,10 +210,10 @@ class JoinTokens:
         "POST",
         ADMIT_MEMBER_PATH,
         needs_peer_port=True,
-        repeat=RepeatedRequestRule(
-            refused=409,
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=409,
             is_done=lambda applied, body: was_member_added(applied, body["member"]),
-            answer=member_list_from_state,
+            build_success_reply=member_list_from_state,
         ),
     )
     async def admit(self, request: schema.AdmitMember) -> list[dict[str, Any]]:
@@ -301,7 +307,7 @@ class JoinCallHandler:
         *,
         forward: Forward,
         keys: KeyDistribution,
-        audit: Audit | None = None,
+        audit: AuditLogWriter | None = None,
     ) -> None:
         self._forward = forward
         self._keys = keys
@@ -341,13 +347,13 @@ class JoinCallHandler:
             await self._audit_join_attempt(who, member, refusal=str(error), replicate=is_known)
             raise
         await self._audit_join_attempt(who, member)
-        return {"members": members, "cluster_key": (await self._keys.in_use()).hex()}
+        return {"members": members, "cluster_key": (await self._keys.export_keys_for_peer()).hex()}
 
     async def _audit_join_attempt(
         self, who: str, member: schema.AddMember, *, refusal: str = "", replicate: bool = True
     ) -> None:
         if self._audit is not None:
-            await self._audit.note(
+            await self._audit.record_request(
                 who=who,
                 address=escape_and_truncate(urlsplit(member.peer_url).hostname or ""),
                 action="join",

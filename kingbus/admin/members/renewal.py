@@ -18,10 +18,10 @@ from kingbus.log import get_logger
 from kingbus.membership.errors import DuplicateMemberError
 from kingbus.membership.member import Member, normalize_urls
 from kingbus.node.dial_back import is_replacement_member
-from kingbus.node.discovery import ASK_SECONDS_MAX, CLUSTER_CALL_METHOD, ClusterAnswer
+from kingbus.node.discovery import CLUSTER_CALL_METHOD, PEER_QUERY_SECONDS_MAX, ClusterAnswer
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
@@ -39,7 +39,7 @@ class MemberReplacement:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         transport: Transport,
         states: Callable[[], Iterable[RelayState]],
     ) -> None:
@@ -49,7 +49,7 @@ class MemberReplacement:
         self._states = states
         self._lock = trio.Lock()
 
-    def completed(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
+    def add_member_details_to_request(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
         """Add the member's id, role and URLs to a request to replace it, so that a new leader can
         finish the replacement after the member has been removed.
         """
@@ -64,7 +64,7 @@ class MemberReplacement:
         }
         return request.model_copy(update=known)
 
-    async def renew(self, request: schema.ReplaceMember) -> None:
+    async def replace_with_empty_node(self, request: schema.ReplaceMember) -> None:
         """Remove the member and add its replacement. This runs on the leader. Raises
         KingbusError.
         """
@@ -80,7 +80,9 @@ class MemberReplacement:
                         hint="repeat the command with the node's peer URL: kingbus member "
                         f"replace {format_shell_arguments(request.name)} --peer-url URL",
                     )
-                new = await self._add(request.name, urls, admin_urls, votes=not request.learner)
+                new = await self._add_replacement_member(
+                    request.name, urls, admin_urls, votes=not request.learner
+                )
                 await self._copy_listener_configs(former_id, new)
                 return
             old = cluster.find(request.name)
@@ -96,12 +98,12 @@ class MemberReplacement:
                 raise DuplicateMemberError(f"peer URL {urls[0]} belongs to {owner.name}")
             await self._check_member_is_down(old)
             await self._node.membership.remove(old.id)
-            new = await self._add(
+            new = await self._add_replacement_member(
                 old.name, urls, admin_urls or old.admin_urls, votes=_is_or_will_be_voter(old)
             )
             await self._copy_listener_configs(old.id, new)
 
-    async def _add(
+    async def _add_replacement_member(
         self, name: str, urls: Iterable[str], admin_urls: Iterable[str], *, votes: bool
     ) -> Member:
         await revoke_used_tokens(self._node, self._relays, name)
@@ -128,7 +130,7 @@ class MemberReplacement:
         for other in active - {self._node.member_id}:
             with suppress(KingbusError, ValueError):
                 reply = await self._transport.call(
-                    other, CLUSTER_CALL_METHOD, timeout=ASK_SECONDS_MAX
+                    other, CLUSTER_CALL_METHOD, timeout=PEER_QUERY_SECONDS_MAX
                 )
                 if member.id in ClusterAnswer.decode(reply.body).bootstrapped:
                     return False
@@ -143,7 +145,7 @@ class MemberReplacement:
             with trio.move_on_after(2 * node.settings.election_seconds):
                 while member.id in node.peers.active() or not node.peers.can_judge_liveness:
                     node.check_leader()
-                    await node.next_round()
+                    await node.wait_for_next_iteration()
                 return
         raise ConflictError(
             f"{member.name} is up, and replacing it with an empty node would discard its copy of "
@@ -165,7 +167,7 @@ def _is_or_will_be_voter(member: Member) -> bool:
     return member.promote or not member.learner
 
 
-async def revoke_used_tokens(node: RaftDriver, relays: Relays, name: str) -> None:
+async def revoke_used_tokens(node: RaftDriver, relays: RelayStateMachine, name: str) -> None:
     """Before a member name is reused, revoke the join tokens with which an earlier node of that
     name joined.
 

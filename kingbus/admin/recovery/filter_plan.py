@@ -82,21 +82,21 @@ async def preview_table_filter(
     found = await predict_filter_effects(log, patterns, gtids, end)
     return OnlyData(
         ignores_case=patterns.ignore_case,
-        unseen=sorted(found.unseen),
+        unseen=sorted(found.unmatched_patterns),
         unfilterable=[
-            UnfilterableData(gtid=gtid, reason=verdict.reason, is_lasting=verdict.is_lasting)
-            for gtid, verdict in found.refused.items()
+            UnfilterableData(gtid=gtid, reason=verdict.reason, is_lasting=verdict.is_unsafe_to_skip)
+            for gtid, verdict in found.unfilterable_transactions.items()
         ],
-        definitions=found.definitions,
+        definitions=found.skipped_definition_changes,
         checksum_tables=found.checksum_tables,
-        parents=found.parents,
+        parents=found.unlisted_parent_tables,
         other_names=[
             OtherNameData(table=table, gtid=gtid, is_created=is_created)
-            for table, (gtid, is_created) in found.other_names.items()
+            for table, (gtid, is_created) in found.unlisted_rename_partners.items()
         ],
         names_at_end=found.names_at_end,
-        later_names=found.later_names,
-        names_doubt=found.names_doubt,
+        later_names=found.names_after_recovery_end,
+        names_doubt=found.why_renames_are_incomplete,
         new_schemas=sorted(found.new_schemas),
     )
 

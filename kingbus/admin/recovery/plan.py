@@ -37,8 +37,8 @@ from kingbus.recovery.left_out import (
     decode_gtids_from_request,
     has_too_many_to_list,
     named,
+    parse_compressed_gtid_text,
     split_unless_many,
-    unpacked,
 )
 from kingbus.recovery.plan import (
     SKIPPED_INDIVIDUALLY_MAX,
@@ -51,7 +51,12 @@ from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.ended_log import PointInTimeState
 from kingbus.relay.served_rows import ReadableBinlog, ServedState
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
-from kingbus.search.ends import FoundEnd, NothingBeforeError, find_end_at_time, find_recovery_end
+from kingbus.search.ends import (
+    NoEarlierTransactionError,
+    RecoveryEndAtTime,
+    find_end_at_time,
+    find_recovery_end,
+)
 from kingbus.search.question import SELECTED_TRANSACTIONS_MAX
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.servers.dialect import Dialect
@@ -60,8 +65,8 @@ from kingbus.state.gaps import purged_before_first_file
 from kingbus.state.relay_state import RelayState
 from kingbus.statements.statement import DDL
 
-LISTED_DEPENDENTS_DEFAULT: Final = 20
-LISTED_DEPENDENTS_MAX: Final = 100_000
+DEPENDENT_TRANSACTIONS_DEFAULT: Final = 20
+DEPENDENT_TRANSACTIONS_LISTED_MAX: Final = 100_000
 _GTID_CHARACTERS_MAX: Final = 100
 Gtid = Annotated[str, Field(min_length=1, max_length=_GTID_CHARACTERS_MAX)]
 GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
@@ -90,7 +95,9 @@ class PlanRecovery(OfChannel):
     predicts the effects of this filter.
     """
     search: StrictBool = True
-    listed: Annotated[int, Field(ge=0, le=LISTED_DEPENDENTS_MAX)] = LISTED_DEPENDENTS_DEFAULT
+    listed: Annotated[int, Field(ge=0, le=DEPENDENT_TRANSACTIONS_LISTED_MAX)] = (
+        DEPENDENT_TRANSACTIONS_DEFAULT
+    )
     tells_backup: StrictBool = False
     listener: Annotated[str, Field(max_length=300)] = ""
     """The relay address to use in the generated statements, instead of a listener's own address."""
@@ -217,7 +224,7 @@ class RecoveryPlanData(Data):
     doubt: str
 
 
-async def plan(
+async def build_recovery_plan(
     channel: Channel,
     request: PlanRecovery,
     *,
@@ -231,14 +238,16 @@ async def plan(
     `find_end_at_time`. Raises BadRequestError, and the errors of finding the end and of planning.
     """
     archive, state = channel.archive, channel.relay.state
-    served = archive if archive is not None and archive.status().serving else None
+    served = archive if archive is not None and archive.status().serves_replicas else None
     log = await open_log_with_archive(channel.relay, served)
     left_out = _parse_gtid_list("without", request.without)
     found = await _find_requested_end(log, request, received_until)
     backup = await _resolve_backup_gtid_set(log, request)
     # Remove the transactions that an operator discarded with `source give-up` from the target GTID
     # set, unless the backup has them, because the relay never sends them.
-    given_up = PointInTimeState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
+    given_up = PointInTimeState(lambda: log.state, found.end).accepted_lost_gtids.intersect(
+        found.end.executed
+    )
     given_up = given_up.subtract(backup)
     end = replace(found.end, executed=found.end.executed.subtract(given_up))
     made = await log.in_thread(lambda: plan_recovery(log.state, backup, end, left_out=left_out))
@@ -271,7 +280,9 @@ async def plan(
     statements, node = list[str](), request.listener or next(iter(addresses), "")
     if not made.missing and only is None and (stops or not left_out):
         statements = by_hand(
-            Dialect.of(state.flavor, source.source_version if source is not None else ""),
+            Dialect.from_flavor_and_version(
+                state.flavor, source.source_version if source is not None else ""
+            ),
             start=made.start,
             end=end.executed,
             stops=stops,
@@ -308,7 +319,7 @@ async def plan(
         file=end.file,
         position=end.position,
         transactions=made.transactions,
-        bytes=made.size,
+        bytes=made.estimated_bytes,
         seconds=made.seconds,
         files=[
             PlannedFileData(
@@ -322,25 +333,25 @@ async def plan(
                 before=format_gtid_set(before),
                 later=[
                     _describe_dependent_transaction(each)
-                    for each in later.listed
-                    if name in each.finding.causes
+                    for each in later.first_transactions
+                    if name in each.dependency.causes
                 ],
             )
             for (before, _), name in zip(stops, names, strict=True)
         ],
         later=[
             _describe_dependent_transaction(each)
-            for each in later.listed
-            if each.finding.causes.isdisjoint(names)
+            for each in later.first_transactions
+            if each.dependency.causes.isdisjoint(names)
         ],
         addresses=list(addresses),
         statements=statements,
         flavor=state.flavor,
         source_uuids=[uuid.lower() for uuid in state.source_uuids],
         source_ids=[source.source_id] if source is not None else [],
-        certain=found.certain,
+        certain=found.is_log_complete,
         received_until=time_text(found.received_until),
-        doubt=found.doubt,
+        doubt=found.uncertainty_warning,
     )
 
 
@@ -348,18 +359,18 @@ def _requested_table_patterns(channel: Channel, request: PlanRecovery) -> TableP
     if request.only is None:
         return None
     folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-    return TablePatterns.of(request.only, ignore_case=folds)
+    return TablePatterns.from_patterns(request.only, ignore_case=folds)
 
 
 async def _find_requested_end(
     log: ReadableBinlog, request: PlanRecovery, received_until: float | None
-) -> FoundEnd:
+) -> RecoveryEndAtTime:
     if request.before is not None:
-        return FoundEnd(
+        return RecoveryEndAtTime(
             end=await find_recovery_end(log, before=_parse_single_gtid("before", request.before))
         )
     if request.after is not None:
-        return FoundEnd(
+        return RecoveryEndAtTime(
             end=await find_recovery_end(log, after=_parse_single_gtid("after", request.after))
         )
     assert request.until is not None, "validated"
@@ -370,7 +381,7 @@ async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -
     if request.backup_gtids is None:
         return await gtids_before_position(log, request.backup_file, request.backup_position)
     try:
-        return unpacked(request.backup_gtids)
+        return parse_compressed_gtid_text(request.backup_gtids)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"backup_gtids: {error}") from error
 
@@ -398,7 +409,7 @@ async def _locate_transaction_start(
     """
     try:
         end = await find_recovery_end(log, before=gtid)
-    except NothingBeforeError:
+    except NoEarlierTransactionError:
         return (0, 0), purged_before_first_file(log.state)
     return (end.ordinal, end.position), end.executed
 
@@ -407,9 +418,9 @@ def _describe_dependent_transaction(found: DependentTransaction) -> LaterData:
     return LaterData(
         gtid=found.gtid,
         time=time_text(found.time / MICROSECONDS_PER_SECOND),
-        kind=found.finding.kind,
-        tables=list(map(str, found.finding.tables)),
-        is_doubtful=found.finding.dependence is Dependence.DOUBTFUL,
+        kind=found.dependency.kind,
+        tables=list(map(str, found.dependency.tables)),
+        is_doubtful=found.dependency.dependence is Dependence.DOUBTFUL,
     )
 
 
@@ -421,11 +432,13 @@ def _skipped_gtids_in_backup(state: RelayState, whole: ServedState, backup: Gtid
     not contain them. If that server is unknown, as after a restore from the archive, only a
     transaction of the current source can prove that the backup is newer.
     """
-    found, unknown = GtidSet(), state.left_out
+    found, unknown = GtidSet(), state.gtids_skipped_by_recovery
     for each in state.choice.restored if state.choice is not None else ():
         unknown = unknown.subtract(decode_optional_gtid_set(each.left_out))
         if _backup_lacks_all(backup, select_gtids_written_by(each.server_uuid, state.executed)):
-            found.update(decode_optional_gtid_set(each.left_out).intersect(state.left_out))
+            found.update(
+                decode_optional_gtid_set(each.left_out).intersect(state.gtids_skipped_by_recovery)
+            )
     unknown = unknown.union(state.restored_given_up)
     if unknown and whole.files and state.source is not None:
         # Count only the transactions that the current source has written since it last became the

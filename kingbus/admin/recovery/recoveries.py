@@ -31,11 +31,11 @@ from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
     LeaderCall,
     LeaderRoute,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, plan
+from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, build_recovery_plan
 from kingbus.admin.users.capture import check_total_table_list_size
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
@@ -43,16 +43,16 @@ from kingbus.inputs.units import parse_time
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, User, UserChanges
-from kingbus.recovery.left_out import decode_gtids_from_request, listed
+from kingbus.recovery.left_out import decode_gtids_from_request, format_gtids_as_list
 from kingbus.relay.log_end import last_commit_second
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.served_rows import decode_cached_gtid_set
 from kingbus.replicas.nodes.source_nodes import iter_listener_addresses
-from kingbus.search.ends import FoundEnd, find_end_at_time, find_recovery_end
+from kingbus.search.ends import RecoveryEndAtTime, find_end_at_time, find_recovery_end
 from kingbus.search.question import transactions
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.recoveries import recoveries
+from kingbus.state.recoveries import iter_recovery_users
 from kingbus.state.relay_state import RelayState
 
 UNUSED_RECOVERY_EXPIRY_SECONDS: Final = 7 * 86400
@@ -68,20 +68,20 @@ IDLE_SOURCE_WAIT_SECONDS_MAX: Final = 15.0
 every 5 s.
 """
 QUIET_SECONDS_BETWEEN: Final = 0.5
-PATH: Final = "/recoveries"
+RECOVERIES_PATH: Final = "/recoveries"
 STORE_RECOVERY_PATH: Final = "/internal/recoveries"
 
 _log = get_logger("admin")
 
 
-class RecoveryRecords:
+class RecoveryUserStore:
     """The leader's operations that create, extend and remove the temporary users of point-in-time
     recoveries in the Raft log.
     """
 
     TAG = "recovery"
 
-    def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
         # The lock serializes changes of recoveries, so that two requests cannot both decide on the
@@ -109,7 +109,7 @@ class RecoveryRecords:
             stored = users.get(user.name)
             if stored is not None and stored.sha2_verifier != user.sha2_verifier:
                 raise ConflictError(f"user {user.name} exists already")
-            if stored is None and len(list(recoveries(users))) >= RECOVERIES_MAX:
+            if stored is None and len(list(iter_recovery_users(users))) >= RECOVERIES_MAX:
                 raise ConflictError(
                     f"cannot begin another point-in-time recovery: there may be {RECOVERIES_MAX} "
                     "recoveries at most",
@@ -135,12 +135,12 @@ class RecoveryRecords:
 
     @LeaderRoute(
         "DELETE",
-        PATH,
+        RECOVERIES_PATH,
         role=Role.OPERATE,
         summary="Remove a recovery",
         description="The temporary user of the point-in-time recovery is dropped, and its "
         "connections are closed.",
-        repeat=RepeatedRequestRule(refused=404),
+        retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove(self, request: schema.NameRecovery) -> str:
         async with self._lock:
@@ -164,7 +164,7 @@ class RecoveryOperations:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channel: Callable[[str], Channel],
         forward: Forward,
         sources: SourceStatus,
@@ -183,10 +183,10 @@ class RecoveryOperations:
         summary="Plan a recovery from a backup to a chosen end",
         description="The plan is computed from this node's binlog files and the archive. "
         "Nothing is changed.",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
         changes_nothing=True,
-        is_large=True,
-        ends_with_client=True,
+        has_large_reply=True,
+        cancel_on_disconnect=True,
     )
     async def plan_recovery(self, request: PlanRecovery) -> RecoveryPlanData:
         """Plan how to roll a backup forward to a chosen transaction or time, using this node's log
@@ -201,33 +201,35 @@ class RecoveryOperations:
         with contextlib.suppress(KingbusError):
             await catch_up(self._node)
         channel = self._channel(request.channel)
-        return await plan(
+        return await build_recovery_plan(
             channel,
             request,
             addresses=addresses(channel.relay.state, self._node, self._relays.state),
             received_until=received_until,
         )
 
-    @Route("GET", PATH, name="recoveries", role=Role.READ, summary="The recoveries")
+    @Route("GET", RECOVERIES_PATH, name="recoveries", role=Role.READ, summary="The recoveries")
     def all(self) -> list[replies.RecoveryData]:
         """List all current point-in-time recoveries, sorted by name."""
-        return [self._data(user) for user in recoveries(self._relays.state.users)]
+        return [
+            self._describe_recovery(user) for user in iter_recovery_users(self._relays.state.users)
+        ]
 
     @Route(
         "POST",
-        PATH,
+        RECOVERIES_PATH,
         role=Role.OPERATE,
         summary="Let a restored server replicate up to a chosen transaction or time",
         description="Creates a replication user that sees the binary log as it was right "
         "before or after a transaction, or at a given time. The user receives only complete "
         "transactions, and never any later ones. The password is shown only once.",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
         """Begin a point-in-time recovery: find the requested transaction or time, and create a
         replication user for whom the binary log ends there.
         """
-        found = await self._end(request)
+        found = await self._find_recovery_stop_position(request)
         if request.empties and self._channel(request.channel).relay.state.flavor != MARIADB:
             raise ConflictError(
                 "the option `empties` (sending empty transactions in place of skipped ones) is "
@@ -252,15 +254,17 @@ class RecoveryOperations:
         await self._forward("POST", STORE_RECOVERY_PATH, user)
         _log.info("recovery begun", name=name, file=end.file, position=end.position)
         return replies.NewRecoveryData(
-            **dict(self._data(user)),
+            **dict(self._describe_recovery(user)),
             password=password,
-            certain=found.certain,
+            certain=found.is_log_complete,
             received_until=schema.time_text(found.received_until),
         )
 
-    async def _end(self, request: schema.BeginRecovery) -> FoundEnd:
+    async def _find_recovery_stop_position(
+        self, request: schema.BeginRecovery
+    ) -> RecoveryEndAtTime:
         """Find the binlog position at which a point-in-time recovery must stop, after waiting until
-        this node is up to date. Raises EndError.
+        this node is up to date. Raises LogEndNotFoundError.
         """
         received_until = None
         if request.until is not None:
@@ -271,9 +275,13 @@ class RecoveryOperations:
         channel = self._channel(request.channel)
         log = await open_log_with_archive(channel.relay, channel.archive)
         if request.before is not None:
-            return FoundEnd(end=await find_recovery_end(log, before=transactions(request.before)))
+            return RecoveryEndAtTime(
+                end=await find_recovery_end(log, before=transactions(request.before))
+            )
         if request.after is not None:
-            return FoundEnd(end=await find_recovery_end(log, after=transactions(request.after)))
+            return RecoveryEndAtTime(
+                end=await find_recovery_end(log, after=transactions(request.after))
+            )
         return await find_end_at_time(log, request.until_seconds, received_until=received_until)
 
     async def _wait_for_received_time(self, channel: str, until: float) -> float | None:
@@ -317,9 +325,9 @@ class RecoveryOperations:
 
     async def remove(self, name: str) -> None:
         """Ask the leader to remove a point-in-time recovery and its user. Raises NotFoundError."""
-        await self._forward("DELETE", PATH, {"name": name})
+        await self._forward("DELETE", RECOVERIES_PATH, {"name": name})
 
-    def _data(self, user: User) -> replies.RecoveryData:
+    def _describe_recovery(self, user: User) -> replies.RecoveryData:
         names = {number: name for name, number in self._relays.state.channels.items()}
         channel = names.get(user.channel, "")
         of_channel = self._channel(channel).relay.state
@@ -335,7 +343,9 @@ class RecoveryOperations:
             ),
             addresses=addresses(of_channel, self._node, self._relays.state),
             expires=schema.time_text(user.expires),
-            without=listed(decode_cached_gtid_set(user.left_out)) if user.left_out else [],
+            without=format_gtids_as_list(decode_cached_gtid_set(user.left_out))
+            if user.left_out
+            else [],
             empties=user.empties,
             only=list(user.tables),
         )

@@ -31,8 +31,8 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.operation import (
     AppliedState,
     LeaderCall,
+    LostReplyRetryRule,
     Operation,
-    RepeatedRequestRule,
     call_with_named_arguments,
 )
 from kingbus.admin.common.proposals import require_command_version
@@ -43,7 +43,7 @@ from kingbus.log import get_logger
 from kingbus.node.errors import NotLeaderError, ProposalLostError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.authentication import cluster_authentication
 from kingbus.state.command import min_version_for_message
 from kingbus.texts import add_channel_option
@@ -82,7 +82,7 @@ class LeaderForwarding:
         self,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         transport: Transport,
         election_timeout: float,
         channel: Callable[[str], Channel],
@@ -133,20 +133,20 @@ class LeaderForwarding:
         while True:
             done, data = False, None
             try:
-                done, data = await self.attempt(method, path, body, wait=wait)
+                done, data = await self.try_forward_once(method, path, body, wait=wait)
             except _OutcomeUnknownError as error:
                 unknown = error
                 hint = operation.hint_if_unknown(body) if operation is not None else ""
                 if hint:
                     raise UnavailableError(str(error), hint=hint) from error
             except KingbusError as error:
-                repeat = operation.repeat if operation is not None else None
+                repeat = operation.retry_rule if operation is not None else None
                 if unknown is None or not await self._did_first_attempt_succeed(
                     repeat, body, error
                 ):
                     raise
                 assert repeat is not None
-                return repeat.answer(self._applied(body), body)
+                return repeat.build_success_reply(self._applied_state_for_request(body), body)
             if done:
                 return data
             # Count only the pauses between retries against the time limit for finding a leader, not
@@ -159,7 +159,7 @@ class LeaderForwarding:
                 raise UnavailableError(data) if data else no_leader()
             await trio.sleep(_RETRY_SECONDS)
 
-    async def attempt(
+    async def try_forward_once(
         self, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
         """Send a request to the leader once. Return whether the request was performed, and the
@@ -245,25 +245,25 @@ class LeaderForwarding:
                 "this needs a bearer token, or a name and a password", hint=CLUSTER_NEEDS_AUTH_HINT
             )
 
-    def _applied(self, body: Any) -> AppliedState:
+    def _applied_state_for_request(self, body: Any) -> AppliedState:
         name = body.get("channel", "") if isinstance(body, dict) else ""
         return AppliedState(
             cluster=self._node.cluster,
-            state=self._relays.state,
+            cluster_wide_state=self._relays.state,
             channel=self._channel(name).relay.state,
         )
 
     async def _did_first_attempt_succeed(
-        self, repeat: RepeatedRequestRule | None, body: Any, refusal: KingbusError
+        self, repeat: LostReplyRetryRule | None, body: Any, refusal: KingbusError
     ) -> bool:
         """Return whether a repeated request was refused only because the first attempt had
         succeeded.
         """
         if isinstance(refusal, ForwardedError):
             await self._wait_applied(refusal.applied_index)
-        if repeat is None or status_of(refusal) != repeat.refused:
+        if repeat is None or status_of(refusal) != repeat.already_done_http_status:
             return False
-        return repeat.is_done(self._applied(body), body)
+        return repeat.is_done(self._applied_state_for_request(body), body)
 
     async def _wait_applied(self, index: int, *, is_read: bool = False) -> None:
         applied = False
@@ -352,9 +352,9 @@ class LeaderForwarding:
         self._channel(name)
         request = validated(operation.body, body) if operation.body is not None else None
         try:
-            subject = operation.subject(name)
+            subject = operation.get_handler_object(name)
             return await call_with_named_arguments(
-                operation.perform, subject, request=request, body=body, channel=name
+                operation.handler_method, subject, request=request, body=body, channel=name
             )
         except KingbusError as error:
             error.hint = add_channel_option(error.hint, name)

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.channels.leader_status import LeaderStatus
-from kingbus.admin.channels.servers import ListenerConfigStore, ServerOperations
+from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
+from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import SourceReporter
 from kingbus.admin.channels.source_status import SourceStatus
-from kingbus.admin.common.audit import Audit, AuditRecords
+from kingbus.admin.common.audit import AuditLogWriter, LeaderAuditLogAppender
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import Operation, operations_of_class, operations_of_objects
-from kingbus.admin.failover.guards import Guards
-from kingbus.admin.failover.instances import Instances
-from kingbus.admin.failover.promotions import Promotions
+from kingbus.admin.failover.guards import FailoverGuardOperations
+from kingbus.admin.failover.instances import DatabaseServerOperations
+from kingbus.admin.failover.promotions import PromotionOperations
 from kingbus.admin.failover.reach import SourceProbeRpc
 from kingbus.admin.failover.stored_source import StoredSource
 from kingbus.admin.failover.suspects import SuspectServerOperations
@@ -35,7 +35,7 @@ from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokens
 from kingbus.admin.members.renewal import MemberReplacement
-from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryRecords
+from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.admin.service.forwarding import LeaderForwarding
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.cluster_status import ClusterStatus
@@ -44,12 +44,12 @@ from kingbus.admin.status.history import ThroughputHistory
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.admin.status.node_status import NodeOperations
 from kingbus.admin.users.capture_checks import capture_option_warnings
-from kingbus.admin.users.changes import UserOperations, UserRecords
-from kingbus.admin.users.logins import Logins
+from kingbus.admin.users.changes import LeaderUserStore, UserOperations
+from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.admin.users.source_logins import SourceLoginChecker
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.proxy.source_access import SourceAccess
 from kingbus.retention.purger import Purger
 from kingbus.state.relay_state import RelayState
@@ -63,31 +63,31 @@ if TYPE_CHECKING:
 class NodeServices:
     """The functions and services that the running node provides to the admin operations."""
 
-    dial_back: Callable[..., Awaitable[None]]
+    check_joiner_reachable: Callable[..., Awaitable[None]]
     """Checks that a joining node can be reached."""
-    drain: Callable[[int], Awaitable[None]]
+    move_replicas_off_member: Callable[[int], Awaitable[None]]
     """A function that makes a cluster member send its connected replicas to the other members."""
-    encrypts: bool = True
+    uses_peer_tls: bool = True
     """Whether this member uses TLS with the others."""
-    has_identity: Callable[[], Awaitable[bool]] | None = None
+    wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None = None
     """A function that waits briefly until a new cluster has generated its server id and UUID, and
     returns whether it has.
     """
-    knows_accounts: Callable[[], Awaitable[bool]] | None = None
+    wait_for_current_accounts: Callable[[], Awaitable[bool]] | None = None
     """A function that waits briefly until a node that is catching up knows the current accounts,
     and returns whether it does.
     """
-    reload: Callable[[], Awaitable[Sequence[str]]] | None = None
+    reload_password_files: Callable[[], Awaitable[Sequence[str]]] | None = None
     """A function that rereads this node's password files, and returns a warning for each password
     in them that does not take effect.
     """
-    ask_ports: AdminPortProber = lambda _members: {}
+    probe_admin_ports: AdminPortProber = lambda _members: {}
     """A function that connects to the admin API ports of the members that Raft cannot reach, to
     find out whether their processes are still running.
     """
     storage: StorageOperations | None = None
     archive_checks: "ArchiveChecks | None" = None
-    backups_changed: Callable[[], Awaitable[str]] | None = None
+    copy_backup_list_to_archive: Callable[[], Awaitable[str]] | None = None
     """A function that copies the list of registered backups to the archive, and returns a warning
     if that fails.
     """
@@ -107,7 +107,7 @@ class Operations:
         name: str,
         version: str,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         transport: Transport,
         channels: Callable[[], Mapping[str, Channel]],
         purger: Purger,
@@ -127,7 +127,7 @@ class Operations:
             transport=transport,
             election_timeout=election_timeout,
             channel=channel,
-            has_identity=services.has_identity,
+            has_identity=services.wait_for_cluster_identity,
             files=files.files,
         )
         self.forward = forward = self.forwarding.forward
@@ -135,7 +135,7 @@ class Operations:
         self.node_ended = self.forwarding.node_ended
         self.catch_up = partial(catch_up, node)
 
-        self.audit = Audit(
+        self.audit = AuditLogWriter(
             node=name,
             held=lambda: relays.state.audit,
             forward=forward,
@@ -148,8 +148,8 @@ class Operations:
             node=node,
             relays=relays,
             keys=keys,
-            dial_back=services.dial_back,
-            drain=services.drain,
+            dial_back=services.check_joiner_reachable,
+            drain=services.move_replicas_off_member,
             forward=forward,
             audit=self.audit,
             source_problems=lambda: [
@@ -165,7 +165,7 @@ class Operations:
             ),
         )
         self.servers = ListenerConfigStore(node=node, relays=relays, forward=forward)
-        user_records = UserRecords(node=node, relays=relays, keys=keys)
+        user_records = LeaderUserStore(node=node, relays=relays, keys=keys)
         rotation.resealers.append(user_records.reencrypt_source_passwords)
         self.users = UserOperations(
             node=node,
@@ -175,12 +175,12 @@ class Operations:
             keys=keys,
             store_server=self.servers.store,
         )
-        self.logins = Logins(
+        self.logins = AdminApiAccountChecker(
             users=lambda: relays.state.users,
             listener=lambda: relays.state.servers.get(node.status().member_id),
             channels=lambda: relays.state.channels,
             catch_up=self.catch_up,
-            knows_accounts=services.knows_accounts,
+            knows_accounts=services.wait_for_current_accounts,
         )
         self.channels = ChannelOperations(
             node=node, relays=relays, channels=channels, purger=purger, users=user_records
@@ -203,7 +203,9 @@ class Operations:
         )
         self.reach = SourceProbeRpc(transport, lambda name: channel(name).source.reach)
         self.archive = ArchiveOperations(
-            channel=channel, checks=services.archive_checks, attempt=self.forwarding.attempt
+            channel=channel,
+            checks=services.archive_checks,
+            attempt=self.forwarding.try_forward_once,
         )
         self.examiner = ClusterHealthChecker(
             name=name,
@@ -212,7 +214,7 @@ class Operations:
             status=self.cluster_status,
             sources=self.sources,
             archive=self.archive,
-            ask_ports=services.ask_ports,
+            ask_ports=services.probe_admin_ports,
         )
         self.recoveries = RecoveryOperations(
             node=node, relays=relays, channel=channel, forward=forward, sources=self.sources
@@ -227,7 +229,7 @@ class Operations:
             sources=self.sources,
             backlogs=self.backlogs,
             recoveries=self.recoveries,
-            reload=services.reload,
+            reload=services.reload_password_files,
         )
 
         self._all = [
@@ -241,7 +243,7 @@ class Operations:
                     keys=keys,
                     members=self.members,
                     forward=forward,
-                    encrypts=services.encrypts,
+                    encrypts=services.uses_peer_tls,
                 ),
                 rotation,
                 self.channels,
@@ -251,13 +253,13 @@ class Operations:
                     state=lambda: relays.state, access=self._source_access_for_channel
                 ),
                 self.audit,
-                AuditRecords(node=node, relays=relays),
+                LeaderAuditLogAppender(node=node, relays=relays),
                 self.journal,
                 BackupOperations(
                     node=node,
                     relays=relays,
                     checks=services.archive_checks,
-                    backups_changed=services.backups_changed,
+                    backups_changed=services.copy_backup_list_to_archive,
                 ),
                 self.sources,
             ),
@@ -265,10 +267,14 @@ class Operations:
                 SourceOperations, lambda name: channel(name).source, is_per_channel=True
             ),
             *operations_of_class(
-                Promotions, lambda name: channel(name).source.promotions, is_per_channel=True
+                PromotionOperations,
+                lambda name: channel(name).source.promotions,
+                is_per_channel=True,
             ),
             *operations_of_class(
-                Instances, lambda name: channel(name).source.instances, is_per_channel=True
+                DatabaseServerOperations,
+                lambda name: channel(name).source.instances,
+                is_per_channel=True,
             ),
             *operations_of_class(
                 SuspectServerOperations,
@@ -279,22 +285,26 @@ class Operations:
                 StoredSource, lambda name: channel(name).source.stored, is_per_channel=True
             ),
             *operations_of_class(
-                LeaderStatus, lambda name: channel(name).source.status, is_per_channel=True
+                LeaderSourceStatusReporter,
+                lambda name: channel(name).source.status,
+                is_per_channel=True,
             ),
             *operations_of_class(
-                Guards, lambda name: channel(name).source.guards, is_per_channel=True
+                FailoverGuardOperations,
+                lambda name: channel(name).source.guards,
+                is_per_channel=True,
             ),
             *operations_of_class(
-                SourceReporter, lambda name: channel(name).reporter, is_per_channel=True
+                SourceReporter, lambda name: channel(name).source_reporter, is_per_channel=True
             ),
             *operations_of_objects(
-                ServerOperations(node=node, relays=relays, channel=channel, users=self.users),
+                ReplicaPortOperations(node=node, relays=relays, channel=channel, users=self.users),
                 self.servers,
                 files,
                 self.archive,
                 PurgeOperations(channel=channel, purger=purger, files=files, forward=forward),
                 self.recoveries,
-                RecoveryRecords(node=node, relays=relays),
+                RecoveryUserStore(node=node, relays=relays),
             ),
             *operations_of_class(StorageOperations, self._require_storage_operations),
         ]
@@ -331,7 +341,7 @@ class Operations:
         return self._services.storage
 
 
-def _channel_state_by_name(relays: Relays, channel: str) -> RelayState | None:
+def _channel_state_by_name(relays: RelayStateMachine, channel: str) -> RelayState | None:
     """Return the state of the channel with this name; None if there is no such channel."""
     if not channel:
         return relays.state

@@ -26,7 +26,7 @@ from kingbus.admin.channels.source import (
     STOP_SOURCE_PATH,
 )
 from kingbus.admin.channels.source_change import apply_change_source_sql
-from kingbus.admin.failover.approvals import ApprovalChange, update_approvals_around
+from kingbus.admin.failover.approvals import ApprovedAddressesChange, with_address_approvals
 from kingbus.admin.failover.instances import FILTERED_REPLICA_PATH
 from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.operations import Operations
@@ -52,11 +52,11 @@ from kingbus.mysql.errors import (
     unknown_log_file,
     user_operation_failed,
 )
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.server.served_properties import ReceiverStatus
-from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
-from kingbus.sql.administration import Administrator, Note, SourceChange
+from kingbus.sql.admin_statements import AccountSpecification, UserAction, UserStatement
+from kingbus.sql.administration import ExecutingUser, SourceChange, SqlWarningNote
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.relay_state import RelayState
@@ -100,7 +100,7 @@ class SqlAdministration:
         receiver: Callable[[], ReceiverStatus],
         own_users: Callable[[], Sequence[User]],
         users_applied: Callable[[], None],
-        runner: Runner,
+        runner: ThreadRunner,
         users: Callable[[], Mapping[str, User]],
         channel: str = "",
         others: Callable[[], Mapping[str, "SqlAdministration"]] = dict,
@@ -122,14 +122,14 @@ class SqlAdministration:
         self._hashing = trio.Lock()
 
     async def _forward_to_leader(self, method: str, path: str, body: object) -> Any:
-        return await self._operations().forward(method, path, self._named(body))
+        return await self._operations().forward(method, path, self._add_channel_to_body(body))
 
-    def _named(self, body: object) -> object:
+    def _add_channel_to_body(self, body: object) -> object:
         if not self._channel:
             return body
         return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
 
-    def of_channel(self, name: str) -> "SqlAdministration | None":
+    def for_channel(self, name: str) -> "SqlAdministration | None":
         """Return the administration object of the named channel, or None if this node has none."""
         return self if name == self._channel else self._others().get(name)
 
@@ -159,10 +159,10 @@ class SqlAdministration:
         """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
-            named = ApprovalChange(channel=self._channel, add=self._source_address_in_change(body))
-            async with update_approvals_around(
-                self._operations().forward, named, is_admin=is_admin
-            ):
+            named = ApprovedAddressesChange(
+                channel=self._channel, add=self._source_address_in_change(body)
+            )
+            async with with_address_approvals(self._operations().forward, named, is_admin=is_admin):
                 await self._ask_leader(
                     ("PUT", CHANGE_SOURCE_PATH, body), conflict=receiver_running_error()
                 )
@@ -203,7 +203,7 @@ class SqlAdministration:
             ("PUT", FORGET_SOURCE_PATH, None), conflict=replication_running_error()
         )
 
-    async def note_filtered(self, server_uuid: str, user: str) -> None:
+    async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         """Record that a replica receives only some tables, so that it is never promoted to
         source.
         """
@@ -228,7 +228,7 @@ class SqlAdministration:
                 raise conflict from error
             raise internal_error(error.explain()) from error
 
-    async def catch_up(self) -> None:
+    async def wait_for_latest_users(self) -> None:
         """Wait until this node has applied all committed changes, so that its listeners know the
         current users.
         """
@@ -238,19 +238,19 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
         self._users_applied()
 
-    async def note(
-        self, change: str, *, by: Administrator, refusal: str, names_channel: bool = False
+    async def write_audit_log_entry(
+        self, change: str, *, by: ExecutingUser, refusal: str, names_channel: bool = False
     ) -> None:
         """Add a change to the audit log."""
         if self._channel and not names_channel:
             change = f"{change} (channel {self._channel})"
-        await self._operations().audit.note(
+        await self._operations().audit.record_request(
             who=by.user, address=by.host, action=change, refusal=refusal
         )
 
     # --- files ----------------------------------------------------------------------------------
 
-    async def purge(self, *, to: str, before: float | None) -> Sequence[Note]:
+    async def purge(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
         """Execute PURGE BINARY LOGS, and return notes that name the replicas which the purge cuts
         off.
         """
@@ -289,7 +289,7 @@ class SqlAdministration:
 
     async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
-        if order.action in {"drop", "password"} and (own := self._own(order)):
+        if order.action in {"drop", "password"} and (own := self._node_local_account_keys(order)):
             if order.action == "drop":
                 await self._change_listener_users(order, partial(remove_listener_users, names=own))
             else:
@@ -306,7 +306,7 @@ class SqlAdministration:
             others = {
                 key
                 for key in _account_keys_in_statement(order)
-                if key not in own - self._cluster_user_keys(order.within)
+                if key not in own - self._account_keys_in_channel(order.within)
             }
             order = replace(order, users=_users_with_keys(order, others))
             if not order.users:
@@ -327,7 +327,7 @@ class SqlAdministration:
             "action": order.action,
             "users": [
                 {
-                    **_named(user),
+                    **_account_request_fields(user),
                     **(
                         await self._compute_password_verifiers(user)
                         if _sets_password(order, user)
@@ -347,7 +347,7 @@ class SqlAdministration:
             body["within"] = order.within
         return body
 
-    def _cluster_user_keys(self, within: int) -> set[str]:
+    def _account_keys_in_channel(self, within: int) -> set[str]:
         """Return the keys of the cluster's users that are bound to channel `within`, or of all
         users for 0.
         """
@@ -360,7 +360,7 @@ class SqlAdministration:
         servers = self._state().servers.items()
         return {number: server for number, server in servers if member_id_text(number) in members}
 
-    def _own(self, order: UserStatement) -> set[str]:
+    def _node_local_account_keys(self, order: UserStatement) -> set[str]:
         """Return the keys of those accounts in a user statement that were created by `server start`
         for one node's listener, and not for the whole cluster.
 
@@ -371,7 +371,7 @@ class SqlAdministration:
             return set()
         keys = _account_keys_in_statement(order)
         own = listener_user_names(self._current_listener_configs()) & keys
-        if own and not (order.lenient or keys <= own | self._cluster_user_keys(order.within)):
+        if own and not (order.lenient or keys <= own | self._account_keys_in_channel(order.within)):
             accounts = ",".join(map(str, order.users))
             raise user_operation_failed(_SQL_STATEMENT_BY_USER_ACTION[order.action], accounts)
         return own
@@ -388,7 +388,7 @@ class SqlAdministration:
             raise _to_mysql_user_error(order, error) from error
         self._users_applied()
 
-    async def _compute_password_verifiers(self, user: AccountPassword) -> dict[str, str]:
+    async def _compute_password_verifiers(self, user: AccountSpecification) -> dict[str, str]:
         assert user.user is not None
         stored = self._stored_account_copies(user)
         native = user.native
@@ -411,7 +411,7 @@ class SqlAdministration:
             raise password_policy_error() from error
         return encode_password_verifiers(made)
 
-    def _stored_account_copies(self, user: AccountPassword) -> list[User]:
+    def _stored_account_copies(self, user: AccountSpecification) -> list[User]:
         """Return every stored record of this account: the cluster-wide record, and the separate
         record on each node where `server start` created an account of the same name.
         """
@@ -423,7 +423,7 @@ class SqlAdministration:
         return [each for each in found if each is not None and get_user_account_key(each) == key]
 
     async def _find_user_with_password(
-        self, stored: Iterable[User], user: AccountPassword, *, native: bool
+        self, stored: Iterable[User], user: AccountSpecification, *, native: bool
     ) -> User | None:
         """For ALTER USER ... RETAIN CURRENT PASSWORD, return the stored account record that already
         has the new password, or None.
@@ -443,11 +443,13 @@ def _account_keys_in_statement(order: UserStatement) -> set[str]:
     return {account_key(user.user or "", user.host) for user in order.users}
 
 
-def _users_with_keys(order: UserStatement, keys: Collection[str]) -> tuple[AccountPassword, ...]:
+def _users_with_keys(
+    order: UserStatement, keys: Collection[str]
+) -> tuple[AccountSpecification, ...]:
     return tuple(each for each in order.users if account_key(each.user or "", each.host) in keys)
 
 
-def _named(user: AccountPassword) -> dict[str, str | bool]:
+def _account_request_fields(user: AccountSpecification) -> dict[str, str | bool]:
     assert user.user is not None
     named: dict[str, str | bool] = {"name": user.user}
     # An older leader refuses unknown fields, so send only the fields that have an effect.
@@ -456,7 +458,7 @@ def _named(user: AccountPassword) -> dict[str, str | bool]:
     return named | {name: True for name in ("retain", "discard") if getattr(user, name)}
 
 
-def _sets_password(order: UserStatement, user: AccountPassword) -> bool:
+def _sets_password(order: UserStatement, user: AccountSpecification) -> bool:
     """Return whether the statement sets this user's password. CREATE USER always does."""
     return order.action == "create" or (order.action == "password" and user.password is not None)
 

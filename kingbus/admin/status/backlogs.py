@@ -38,7 +38,7 @@ class Backlog:
 @dataclass(slots=True, kw_only=True)
 class _BacklogRequest:
     indexes: Sequence[int]
-    found: dict[int, Backlog] | None = None
+    backlog_by_index: dict[int, Backlog] | None = None
     done: trio.Event = field(default_factory=trio.Event)
 
 
@@ -67,10 +67,10 @@ class BacklogMeter:
         at a time, until cancelled.
         """
         async for lookup in self._asked:
-            lookup.found = await self._read(lookup.indexes)
+            lookup.backlog_by_index = await self._read_backlogs_from_log(lookup.indexes)
             lookup.done.set()
 
-    async def after(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
+    async def measure_backlogs_after(self, indexes: Sequence[int]) -> dict[int, Backlog] | None:
         """Measure how much binary log follows each of these Raft log indexes, which shows how far a
         node at that index is behind. Return None if the log is not read in time.
         """
@@ -99,9 +99,9 @@ class BacklogMeter:
         with trio.move_on_after(BACKLOG_READ_SECONDS_MAX):
             await self._ask.send(lookup)
             await lookup.done.wait()
-        return lookup.found
+        return lookup.backlog_by_index
 
-    async def _read(self, indexes: Sequence[int]) -> dict[int, Backlog]:
+    async def _read_backlogs_from_log(self, indexes: Sequence[int]) -> dict[int, Backlog]:
         status = self._node.status()
         leads = status.leader_id == status.member_id
         found = {}
@@ -124,16 +124,16 @@ async def measure_channel_backlog(log: ChannelLog, index: int) -> Backlog:
     """
     if index >= log.state.visible.index:
         return Backlog()
-    with log.reading():
+    with log.guard_long_read():
         rows = await log.read_rows(index, 1)
         if not rows:
             return Backlog()
         first = rows[0]
-        meta = (await log.read_batch(first)).meta
+        meta = (await log.read_batch(first)).batch_metadata
     size = 0
     for file in log.state.files:
-        if file.ordinal >= first.row.file:
-            is_first = file.ordinal == first.row.file
-            size += file.end_position - (first.row.start_position if is_first else 0)
+        if file.ordinal >= first.batch_row.file:
+            is_first = file.ordinal == first.batch_row.file
+            size += file.end_position - (first.batch_row.start_position if is_first else 0)
     since = meta.received_time or meta.last_time
     return Backlog(size=max(0, size), seconds=max(0.0, time.time() - since) if since else 0.0)

@@ -27,7 +27,7 @@ from kingbus.health.source_effects import OUTAGE_TIMEOUT_THRESHOLD_SECONDS
 from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import Attempt, latest
+from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
 from kingbus.servers.semi_sync import blocks_commits_at_least
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import derive_server_identity
@@ -50,7 +50,7 @@ EXIT_REPORT_RPC_METHOD: Final = "ended"
 EXIT_REPORT_SECONDS_MAX: Final = 2.0
 """How long a member that exits with an error tries to report it to the others."""
 EXIT_REASON_CHARACTERS_MAX: Final = 500
-RESTARTED_AFTER_SECONDS: Final = 5.0
+RESTART_DETECTION_DELAY_SECONDS: Final = 5.0
 """A node that reported its exit counts as restarted if a message from it arrives at least this long
 after that report.
 """
@@ -84,7 +84,7 @@ class MemberAnswer(replies.Data):
     replicas: list[replies.AttachedReplicaData]
     left_out: int = 0
     measures: replies.MeasuresData | None = None
-    attempts: Sequence[Attempt] = ()
+    attempts: Sequence[ReplicaAttachAttempt] = ()
     copying: replies.CopyData | None = None
 
 
@@ -124,7 +124,7 @@ class ClusterStatus:
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
-        return await trio.to_thread.run_sync(_encode_report, await self._own())
+        return await trio.to_thread.run_sync(_encode_report, await self._build_own_report())
 
     async def handle_exit_report(self, caller: int, body: bytes) -> bytes:
         """Remember why a member exits, because it cannot be asked afterwards."""
@@ -137,10 +137,10 @@ class ClusterStatus:
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
         peer = self._node.status().peers.get(member_id)
         heard_at = peer.facts.last_contact if peer is not None and peer.facts is not None else None
-        was_back = heard_at is not None and heard_at > ended_at + RESTARTED_AFTER_SECONDS
+        was_back = heard_at is not None and heard_at > ended_at + RESTART_DETECTION_DELAY_SECONDS
         return f"it has ended: {reason}" if reason and not was_back else ""
 
-    async def _own(self) -> MemberAnswer:
+    async def _build_own_report(self) -> MemberAnswer:
         channels = self._channels()
         attached = [
             (name, each)
@@ -154,11 +154,11 @@ class ClusterStatus:
             applied=self._node.status().applied,
             waiting_seconds=self._node.lag.now().seconds,
             warnings=[each.text for each in raised],
-            problems=views.problems(raised),
+            problems=views.describe_health_problems(raised),
             replicas=[],
             measures=self._health.measures(),
-            copying=self._health.copying(),
-            attempts=latest(self._health.attempts()),
+            copying=self._health.get_data_copy_progress(),
+            attempts=merge_latest_attempts(self._health.get_replica_login_attempts()),
         )
         replicas = await trio.to_thread.run_sync(_describe_attached_replicas, attached)
         return report.model_copy(update={"replicas": replicas})
@@ -169,12 +169,12 @@ class ClusterStatus:
         name="cluster_status",
         role=Role.READ,
         summary="All members and replicas, as reported by all members",
-        is_large=True,
+        has_large_reply=True,
     )
     async def ask(self) -> replies.ClusterStatusData:
         """Query all members concurrently, and combine their reports."""
         own, asked_at = self._node.status().member_id, trio.current_time()
-        answers: dict[int, MemberAnswer | str] = {own: await self._own()}
+        answers: dict[int, MemberAnswer | str] = {own: await self._build_own_report()}
 
         async def ask(member_id: int) -> None:
             answers[member_id] = await self._fetch_member_report(member_id)
@@ -185,9 +185,11 @@ class ClusterStatus:
                     nursery.start_soon(ask, member.id)
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
         seen = [
-            (each, names[each.need.channel]) for each in self._seen() if each.need.channel in names
+            (each, names[each.retention_need.channel])
+            for each in self._seen()
+            if each.retention_need.channel in names
         ]
-        members = self._members(answers)
+        members = self._build_member_statuses(answers)
         await self._add_backlogs(members, answers, asked_at)
         named = {
             member.name: each
@@ -219,14 +221,16 @@ class ClusterStatus:
             if isinstance(each, MemberAnswer) and each.applied is not None
         }
         indexes = sorted({applied for applied, _ in reports.values()})
-        found = await self._backlogs.after(indexes) if len(indexes) > 1 else {}
+        found = await self._backlogs.measure_backlogs_after(indexes) if len(indexes) > 1 else {}
         if found is None:
             found = {}
             own = schema.member_id_text(self._node.status().member_id)
             for member in members:
                 if member.id == own:
                     member.warnings.append(_BACKLOG_UNKNOWN_PROBLEM.text)
-                    member.problems.extend(views.problems([_BACKLOG_UNKNOWN_PROBLEM]))
+                    member.problems.extend(
+                        views.describe_health_problems([_BACKLOG_UNKNOWN_PROBLEM])
+                    )
         since = found[indexes[-1]].size if indexes[-1] in found else 0
         passed = trio.current_time() - asked_at
         for member in members:
@@ -271,7 +275,7 @@ class ClusterStatus:
             return self._exit_reason(member_id) or str(error)
         if reply.status == 404:
             text = "an earlier version runs there, which does not report its replicas"
-            old = views.problems([Problem(code="version-old", text=text)])
+            old = views.describe_health_problems([Problem(code="version-old", text=text)])
             return MemberAnswer(started=0, version="", warnings=[text], problems=old, replicas=[])
         if reply.status != 200:
             return reply.message
@@ -280,7 +284,7 @@ class ClusterStatus:
         except ValidationError:
             return "this member's status report is malformed"
 
-    def _members(
+    def _build_member_statuses(
         self, answers: Mapping[int, "MemberAnswer | str"]
     ) -> list[replies.MemberStatusData]:
         status, steady, now = self._node.status(), trio.current_time(), time.time()
@@ -299,7 +303,10 @@ class ClusterStatus:
             role = "learner" if member.learner else "voter"
             attributes = announced.get(member.id)
             clock = list(_clock_problems(link.clock_difference_seconds if link else None))
-            problems = [*([] if report is None else report.problems), *views.problems(clock)]
+            problems = [
+                *([] if report is None else report.problems),
+                *views.describe_health_problems(clock),
+            ]
             found.append(
                 replies.MemberStatusData(
                     id=schema.member_id_text(member.id),
@@ -420,13 +427,17 @@ def _combine_reports(
     }
     refusals = refused_login_problems(
         {name: answer.attempts for name, answer in answers.items()},
-        [each.need for each, channel in known if (channel, each.need.replica) not in attached],
+        [
+            each.retention_need
+            for each, channel in known
+            if (channel, each.retention_need.replica) not in attached
+        ],
         has_replicas=bool(replicas),
     )
     for member in members:
         if member.name in refusals:
             member.warnings.append(refusals[member.name].text)
-            member.problems += views.problems([refusals[member.name]], member.name)
+            member.problems += views.describe_health_problems([refusals[member.name]], member.name)
     return replies.ClusterStatusData(
         members=members,
         replicas=replicas,

@@ -23,11 +23,16 @@ from kingbus.api_types import (
 )
 from kingbus.errors import KingbusError
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import failed_requests
+from kingbus.health.checks.failed_requests import check_failed_api_requests
 from kingbus.health.checks.finding import Finding
-from kingbus.health.report import AdminPortProbeResult, Report, SourceStatus, refresh_member_states
+from kingbus.health.report import (
+    AdminPortProbeResult,
+    ClusterHealthReport,
+    SourceStatus,
+    refresh_member_states,
+)
 from kingbus.health.verdict import Verdict, derive_cluster_verdict
-from kingbus.texts import unreadable
+from kingbus.texts import describe_json_error
 
 CLUSTER_STATUS_PATH: Final = "/cluster/status"
 HEALTH_CACHE_SECONDS: Final = 0.5
@@ -49,7 +54,7 @@ class HealthCheckResult:
     under `server` and `channels`.
     """
 
-    report: Report
+    report: ClusterHealthReport
     findings: Sequence[Finding]
     verdict: Verdict
 
@@ -90,7 +95,7 @@ class ClusterHealthChecker:
         """
         async with self._asking:
             if self._last is None or trio.current_time() - self._last_at >= HEALTH_CACHE_SECONDS:
-                self._last = await self._ask()
+                self._last = await self._run_health_checks()
                 self._last_at = trio.current_time()
             return self._last
 
@@ -99,7 +104,7 @@ class ClusterHealthChecker:
         await self._refresh_archive_status()
         return self._archive
 
-    async def _ask(self) -> HealthCheckResult:
+    async def _run_health_checks(self) -> HealthCheckResult:
         sources: dict[str, SourceStatus] = {
             name: {"status": None, "error": "no leader answers"} for name in self._channels()
         }
@@ -132,7 +137,7 @@ class ClusterHealthChecker:
 
         def judge() -> HealthCheckResult:
             status = cast("ClusterStatusData", answers.model_dump(by_alias=True))
-            report: Report = {
+            report: ClusterHealthReport = {
                 # The report keys `node`, `server` and `channels` describe a single node. Leave them
                 # almost empty, because the health checks use them only as a fallback for a missing
                 # `cluster_status`.
@@ -153,7 +158,9 @@ class ClusterHealthChecker:
                 # Report a malformed answer from another node as a failed request, so that it cannot
                 # crash this node.
                 findings = list(
-                    failed_requests({**report, "failed": {CLUSTER_STATUS_PATH: unreadable(error)}})
+                    check_failed_api_requests(
+                        {**report, "failed": {CLUSTER_STATUS_PATH: describe_json_error(error)}}
+                    )
                 )
             verdict = derive_cluster_verdict(report["cluster"], findings)
             return HealthCheckResult(report=report, findings=findings, verdict=verdict)

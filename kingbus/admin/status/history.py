@@ -25,7 +25,7 @@ SAMPLE_INTERVAL_SECONDS: Final = 5
 KEPT_SAMPLE_COUNT: Final = 120
 
 
-class Sample(NamedTuple):
+class ThroughputAndLagSample(NamedTuple):
     """The throughput and the largest lags of all channels during one interval. A value is None if
     unknown.
     """
@@ -40,15 +40,15 @@ class Samples(replies.Data):
     interval, which is its Unix time divided by `SAMPLE_INTERVAL_SECONDS`.
     """
 
-    steps: dict[int, Sample] = Field(default_factory=dict)
+    steps: dict[int, ThroughputAndLagSample] = Field(default_factory=dict)
 
-    def add(self, steps: Mapping[int, Sample], now: float) -> None:
+    def add(self, steps: Mapping[int, ThroughputAndLagSample], now: float) -> None:
         """Merge samples into this collection, and drop old samples. Adding the same samples again
         changes nothing.
         """
         for step, new in steps.items():
-            old = self.steps.get(step, Sample())
-            self.steps[step] = Sample(
+            old = self.steps.get(step, ThroughputAndLagSample())
+            self.steps[step] = ThroughputAndLagSample(
                 # Keep the first known throughput, because every node stores the same bytes and so
                 # measures the same rate.
                 new.bytes_a_second if old.bytes_a_second is None else old.bytes_a_second,
@@ -60,10 +60,10 @@ class Samples(replies.Data):
         )
         self.steps = {step: each for step, each in self.steps.items() if step in kept}
 
-    def before(self, now: float) -> list[Sample]:
+    def before(self, now: float) -> list[ThroughputAndLagSample]:
         """Return one sample for each completed interval, oldest first."""
         return [
-            self.steps.get(sample_interval_number(now) - back, Sample())
+            self.steps.get(sample_interval_number(now) - back, ThroughputAndLagSample())
             for back in range(KEPT_SAMPLE_COUNT, 0, -1)
         ]
 
@@ -134,7 +134,7 @@ class ThroughputHistory:
             ends[state.channel] = state.files[-1].ordinal, state.files[-1].end_position
             grown += count_binlog_bytes_after(state.files, *self._ends.get(state.channel, (0, 0)))
         self._ends = ends
-        sample = Sample(
+        sample = ThroughputAndLagSample(
             round(grown / seconds) if seconds else None,
             _max_ignoring_none(
                 each.source.receiver_status().seconds_behind_source for each in channels
@@ -150,7 +150,7 @@ class ThroughputHistory:
         """Answer another member's request for this member's samples."""
         return self._samples.model_dump_json().encode()
 
-    async def of_cluster(self) -> list[Sample]:
+    async def collect_cluster_samples(self) -> list[ThroughputAndLagSample]:
         """Return the merged samples of all members, oldest first."""
         now = time.time()
         if sample_interval_number(now) != self._fetched_step:
@@ -158,10 +158,10 @@ class ThroughputHistory:
             async with trio.open_nursery() as nursery:
                 for member in self._node.cluster:
                     if member.id != self._node.status().member_id:
-                        nursery.start_soon(self._fetch, member.id)
+                        nursery.start_soon(self._merge_samples_from_member, member.id)
         return self._samples.before(now)
 
-    async def _fetch(self, member_id: int) -> None:
+    async def _merge_samples_from_member(self, member_id: int) -> None:
         """Merge another member's samples. A member that is down or too old leaves at most a gap in
         the charts.
         """

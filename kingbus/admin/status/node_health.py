@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from kingbus.admin.api.replies import CopyData, MeasuresData
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import Attempt
+from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.storage.at_rest import LogEncodingStatus
 
@@ -22,17 +22,17 @@ class NodeHealth:
     """Returns the certificates in use."""
     measures: Callable[[], MeasuresData | None] = lambda: None
     """Returns the measurements of this node's machine."""
-    copying: Callable[[], CopyData | None] = lambda: None
+    get_data_copy_progress: Callable[[], CopyData | None] = lambda: None
     """A function that returns the progress of catching up by copying another node's data files, or
     None if this node is not doing so.
     """
-    attempts: Callable[[], Iterable[Attempt]] = tuple
+    get_replica_login_attempts: Callable[[], Iterable[ReplicaAttachAttempt]] = tuple
     """A function that returns the recent attempts of replicas to log in to this node, both accepted
     and refused.
     """
-    disk_fault: Callable[[], str] = str
+    get_disk_write_error: Callable[[], str] = str
     """Returns why the disk accepts no new data, or an empty string."""
-    damage: Callable[[], str] = str
+    get_log_damage: Callable[[], str] = str
     """Returns a description of any known damage to the log or its index, or an empty string."""
-    at_rest: Callable[[], LogEncodingStatus | None] = lambda: None
+    get_storage_encoding: Callable[[], LogEncodingStatus | None] = lambda: None
     """Returns how the log is compressed and encrypted on disk."""

@@ -24,7 +24,7 @@ from kingbus.errors import KingbusError
 from kingbus.health.summary import describe_copy_progress
 from kingbus.inputs.units import parse_duration
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 
 _LAG_CALL_SECONDS_MAX: Final = 2.0
 _LagLimitParameter = Annotated[
@@ -49,7 +49,7 @@ class NodeOperations:
         name: str,
         version: str,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         channel: Callable[[str], Channel],
         health: NodeHealth,
         sources: SourceStatus,
@@ -68,7 +68,7 @@ class NodeOperations:
         self._recoveries = recoveries
         self._reload = reload
 
-    @Route("GET", "/status", role=Role.READ, summary="This node's own view", is_large=True)
+    @Route("GET", "/status", role=Role.READ, summary="This node's own view", has_large_reply=True)
     async def status(self) -> replies.NodeStatusData:
         # Formatting a GTID set of 100,000 intervals takes 25 ms, so each set gets its own iteration
         # of the event loop. A set caches its text until it changes.
@@ -82,8 +82,8 @@ class NodeOperations:
             cluster_id=self._node.cluster.cluster_id,
             version=self._version,
             raised=list(self._health.problems()),
-            at_rest=self._health.at_rest(),
-            copying=self._health.copying(),
+            at_rest=self._health.get_storage_encoding(),
+            copying=self._health.get_data_copy_progress(),
             state_hash=self._relays.digest(),
             recoveries=self._recoveries.all(),
             peer_tls=views.peer_tls(self._node.cluster, self._relays.state),
@@ -97,7 +97,7 @@ class NodeOperations:
         summary="Read this node's password files again",
         description="The reply lists a warning for each password in the files that does not "
         "take effect.",
-        failures=(400,),
+        error_statuses=(400,),
     )
     async def reload(self) -> list[str]:
         """Reread the password files. Raises ConfigError if a file cannot be used."""
@@ -108,8 +108,8 @@ class NodeOperations:
         "/health",
         role=Role.NONE,
         summary="Check whether this node's process is healthy",
-        failures=(503,),
-        of_no_channel=True,
+        error_statuses=(503,),
+        reveals_no_channel_data=True,
     )
     async def health(self, lag_seconds: _LagLimitParameter = None) -> replies.HealthData:
         """Answer `GET /health`, or raise UnavailableError with the reason if this node does not
@@ -126,8 +126,8 @@ class NodeOperations:
         "/ready",
         role=Role.NONE,
         summary="Check whether this node is ready to serve replicas",
-        failures=(404, 503),
-        of_no_channel=True,
+        error_statuses=(404, 503),
+        reveals_no_channel_data=True,
     )
     async def ready(
         self, lag_seconds: _LagLimitParameter = None, channel: ChannelName = ""
@@ -150,7 +150,7 @@ class NodeOperations:
         """Return the reason why replicas should use another node, or None if this node is ready."""
         of = self._channel(channel)
         status = self._node.status()
-        if copying := self._health.copying():
+        if copying := self._health.get_data_copy_progress():
             return UnavailableError(
                 f"this node is {describe_copy_progress(**copying.model_dump())}", code=CATCHING_UP
             )
@@ -165,9 +165,9 @@ class NodeOperations:
                 "not ready for replicas: this node is installing a snapshot from the leader",
                 code=CATCHING_UP,
             )
-        if self._health.damage():
+        if self._health.get_log_damage():
             return UnavailableError("this node's log is damaged", hint="kingbus status")
-        if reason := self._health.disk_fault():
+        if reason := self._health.get_disk_write_error():
             return UnavailableError(
                 f"{reason}; this node stores no new transactions, but still serves replicas the "
                 "binary log that it has"
@@ -186,7 +186,7 @@ class NodeOperations:
             return UnavailableError(
                 "the listener for replicas is stopped", hint="kingbus server start"
             )
-        if of.listener.is_leaving:
+        if of.listener.is_moving_replicas_away:
             return UnavailableError("the listener for replicas is about to close")
         return None
 
@@ -225,7 +225,7 @@ class NodeOperations:
         if own.has_caught_up:
             return float(behind) + round(own.seconds, 1)
         applied = self._node.status().applied
-        backlog = (await self._backlogs.after([applied]) or {}).get(applied)
+        backlog = (await self._backlogs.measure_backlogs_after([applied]) or {}).get(applied)
         return None if backlog is None else float(behind) + round(backlog.seconds, 1)
 
 

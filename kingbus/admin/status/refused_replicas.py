@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import Attempt
+from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.texts import and_more_suffix
 
-REFUSAL_RELEVANT_SECONDS: Final = 300.0
+REFUSED_LOGIN_WARNING_SECONDS: Final = 300.0
 """A replica's refused login is reported for at least this long. By default a replica retries once a
 minute.
 """
@@ -22,7 +22,7 @@ ADDRESSES_IN_MESSAGE_MAX: Final = 5
 
 
 def refused_login_problems(
-    attempts: Mapping[str, Sequence[Attempt]],
+    attempts: Mapping[str, Sequence[ReplicaAttachAttempt]],
     away: Sequence[ReplicaRetentionNeed],
     *,
     has_replicas: bool,
@@ -46,12 +46,12 @@ def refused_login_problems(
     # replica may be the refused one.
     any_away_for = 0.0 if has_replicas else max(away_for.values(), default=0.0)
 
-    def matters(attempt: Attempt) -> bool:
+    def matters(attempt: ReplicaAttachAttempt) -> bool:
         address, ago, is_refused = attempt
         if not is_refused or attached_ago.get(address, ago) < ago:
             return False
         return ago < max(
-            REFUSAL_RELEVANT_SECONDS,
+            REFUSED_LOGIN_WARNING_SECONDS,
             away_for.get(address, any_away_for) + LAST_SEEN_TOLERANCE_SECONDS,
         )
 

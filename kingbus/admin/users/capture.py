@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, Caller
-from kingbus.accounts.users import MONITOR, PROCESS, REPLICATION
+from kingbus.accounts.users import REPLICATION, RIGHT_MONITOR, RIGHT_PROCESS
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.pb.command_pb2 import SourceAccount, User
@@ -64,14 +64,14 @@ def check_rights_allow_capture(user: User) -> None:
     """Raise ConflictError if the user has a right that is incompatible with --tables or
     --queries-as.
     """
-    beyond = set(user.rights) - {REPLICATION, MONITOR}
+    beyond = set(user.rights) - {REPLICATION, RIGHT_MONITOR}
     if user.tables and beyond:
         raise ConflictError(
             f"user {user.name} cannot have both --tables and the right {min(beyond)}, because "
             "that right would reveal other tables",
             hint="create one user with --tables, and a separate user with that right",
         )
-    if user.HasField("queries") and (beyond := beyond - {PROCESS}):
+    if user.HasField("queries") and (beyond := beyond - {RIGHT_PROCESS}):
         raise ConflictError(
             f"user {user.name} cannot have both --queries-as and the right {min(beyond)}: "
             "administrative statements meant for the relay would be forwarded to the source",

@@ -22,7 +22,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.proxy.source_access import SourceAccess, current_source_server
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.search import Search
+from kingbus.search.search import TransactionSearch
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.foreign_keys import (
     FOREIGN_KEY_COLUMNS_QUERY,
@@ -37,7 +37,7 @@ from kingbus.texts import escape_and_truncate
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
 LOG_SEARCH_SECONDS_MAX: Final = 4.0
 _MATCHES_PER_PATTERN_MAX: Final = 20
-_CASE_ERRORS_MAX: Final = 5
+_LETTER_CASE_WARNINGS_MAX: Final = 5
 _NONEXISTENT_TABLE_NAME: Final = "kingbus_no_such_table"
 _ER_NO_SUCH_TABLE: Final = 1146
 
@@ -50,12 +50,12 @@ async def capture_option_warnings(
     """Test a user's `--tables` and `--queries-as` options against the source or the binary log.
     Return warnings about likely mistakes, and about what could not be checked.
     """
-    patterns = TablePatterns.of(user.tables, ignore_case) if user.tables else None
-    unchecked = [cascades.unchecked(patterns)] if patterns else []
+    patterns = TablePatterns.from_patterns(user.tables, ignore_case) if user.tables else None
+    unchecked = [cascades.unchecked_cascades_warning(patterns)] if patterns else []
     if access is None or current_source_server(log.state) is None:
         return unchecked
     warnings = []
-    if account := user_from_stored_record(user).queries:
+    if account := user_from_stored_record(user).query_forwarding_account:
         try:
             return await _warnings_from_source(access, account, patterns)
         except KingbusError as error:
@@ -71,8 +71,12 @@ async def capture_option_warnings(
 def _unmatched_pattern_warnings(
     patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str
 ) -> Iterator[str]:
-    yield from sorted({patterns.case_error(*name) for name in names} - {""})[:_CASE_ERRORS_MAX]
-    if unmatched := patterns.unmatched(names) + patterns.unmatched_exclusions(names):
+    yield from sorted({patterns.case_error(*name) for name in names} - {""})[
+        :_LETTER_CASE_WARNINGS_MAX
+    ]
+    if unmatched := patterns.inclusions_without_match(names) + patterns.exclusions_without_match(
+        names
+    ):
         yield (
             f"the pattern in --tables {escape_and_truncate(','.join(unmatched), 1000)} matches no "
             f"table {where}"
@@ -83,7 +87,7 @@ async def _warnings_from_source(
     access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
 ) -> list[str]:
     """Log in at the source, and return warnings about the table patterns, if there are any."""
-    server = access.present()
+    server = access.require_current_source()
     with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
         with closing(await access.open(server, account, ClientSessionOptions())) as link:
             if patterns is None:
@@ -95,10 +99,12 @@ async def _warnings_from_source(
             )
             warnings = [
                 *_unmatched_pattern_warnings(patterns, names, where),
-                *cascades.among(keys, patterns),
+                *cascades.foreign_key_cascade_warnings(keys, patterns),
             ]
-            if patterns.unmatched(names) or not await _can_read_all_tables(link, patterns):
-                warnings.append(cascades.unchecked(patterns))
+            if patterns.inclusions_without_match(names) or not await _can_read_all_tables(
+                link, patterns
+            ):
+                warnings.append(cascades.unchecked_cascades_warning(patterns))
             return warnings
     raise SourceUnreachableError(
         f"{server.address}: no answer within {SOURCE_QUERY_SECONDS_MAX:.0f} s"
@@ -138,7 +144,7 @@ def _database_filter_sql(column: str, databases: Collection[NamePattern]) -> str
     conditions = [f"{value} IN ({','.join(names)})"] if names else []
     # Replace each backslash with the LIKE wildcard _, because the meaning of a backslash depends on
     # the SQL mode.
-    likes = ("%".join(db.pieces).replace("\\", "_") for db in databases if not db.literal)
+    likes = ("%".join(db.literal_pieces).replace("\\", "_") for db in databases if not db.literal)
     conditions += (f"{value} LIKE {text(like)}" for like in likes)
     return f"({' OR '.join(conditions)})"
 
@@ -184,9 +190,9 @@ async def _find_table_names_in_log(
         # of results.
         if not pattern.text.startswith("!"):
             texts += (each.text for each in patterns.exclusions)
-        search = Search(
+        search = TransactionSearch(
             log,
-            SearchCriteria.for_table_patterns(TablePatterns.of(texts)),
+            SearchCriteria.for_table_patterns(TablePatterns.from_patterns(texts)),
             limit=_MATCHES_PER_PATTERN_MAX,
         )
         db = pattern.db.lower()

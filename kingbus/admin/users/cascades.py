@@ -7,12 +7,14 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from kingbus.inputs.name_patterns import NamePattern
-from kingbus.inputs.table_patterns import Pattern, TablePatterns, exact_table_pattern
+from kingbus.inputs.table_patterns import TablePattern, TablePatterns, exact_table_pattern
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.texts import escape_and_truncate
 
 
-def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
+def foreign_key_cascade_warnings(
+    keys: Iterable[ForeignKey], patterns: TablePatterns
+) -> Iterator[str]:
     """Yield a warning if any of these foreign keys cascades from an unlisted table into a listed
     table.
     """
@@ -35,7 +37,7 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
         )
 
 
-def unchecked(patterns: TablePatterns) -> str:
+def unchecked_cascades_warning(patterns: TablePatterns) -> str:
     """Build the warning that the source could not be checked for foreign keys which cascade into a
     user's tables. The warning ends with the query to run there by hand.
     """
@@ -78,8 +80,10 @@ def _table_is_listed_sql(patterns: TablePatterns, *columns: str) -> str:
     )
 
 
-def _matches_any_pattern_sql(patterns: Sequence[Pattern], db_column: str, table_column: str) -> str:
-    names = [key for pattern in patterns if (key := pattern.key)]
+def _matches_any_pattern_sql(
+    patterns: Sequence[TablePattern], db_column: str, table_column: str
+) -> str:
+    names = [key for pattern in patterns if (key := pattern.exact_lookup_key)]
     lists = {
         db_column: [_quote_name_literal(db) for db, table in names if table is None],
         f"({db_column}, {table_column})": [
@@ -93,14 +97,14 @@ def _matches_any_pattern_sql(patterns: Sequence[Pattern], db_column: str, table_
         f"({_like_condition_sql(db_column, pattern.db)} AND "
         f"{_like_condition_sql(table_column, pattern.table)})"
         for pattern in patterns
-        if not pattern.key
+        if not pattern.exact_lookup_key
     )
     return " OR ".join(conditions)
 
 
 def _like_condition_sql(column: str, name: NamePattern) -> str:
     """Write a LIKE condition. It escapes with `|`, since a backslash depends on the SQL mode."""
-    text = "%".join(re.sub(r"[%_|]", r"|\g<0>", piece) for piece in name.pieces)
+    text = "%".join(re.sub(r"[%_|]", r"|\g<0>", piece) for piece in name.literal_pieces)
     return f"{column} LIKE {_quote_name_literal(text)} ESCAPE '|'"
 
 

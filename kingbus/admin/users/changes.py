@@ -31,10 +31,10 @@ from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import (
     CHANGE_ERROR_STATUSES,
     AppliedState,
-    Call,
     ChannelName,
+    HttpRequestContext,
     LeaderCall,
-    RepeatedRequestRule,
+    LostReplyRetryRule,
     Route,
 )
 from kingbus.admin.common.proposals import propose
@@ -53,7 +53,7 @@ from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.relay_state import RelayState
@@ -126,16 +126,18 @@ def _dict_without_keys(body: Mapping[str, Any], *keys: str) -> dict[str, Any]:
 
 def _are_users_dropped(applied: AppliedState, body: Any) -> bool:
     keys = {account_key(user["name"], user.get("host", ANY_HOST)) for user in body["users"]}
-    left = keys & set(applied.state.users)
+    left = keys & set(applied.cluster_wide_state.users)
     return body["action"] == "drop" and not left
 
 
-class UserRecords:
+class LeaderUserStore:
     """The operations with which the leader validates changes to user accounts and writes them to
     the Raft log.
     """
 
-    def __init__(self, *, node: RaftDriver, relays: Relays, keys: KeyDistribution) -> None:
+    def __init__(
+        self, *, node: RaftDriver, relays: RelayStateMachine, keys: KeyDistribution
+    ) -> None:
         self._keys = keys
         self._node = node
         self._relays = relays
@@ -147,8 +149,10 @@ class UserRecords:
     @LeaderCall(
         "PUT",
         CHANGE_USERS_PATH,
-        repeat=RepeatedRequestRule(
-            refused=404, is_done=_are_users_dropped, answer=lambda _applied, _body: []
+        retry_rule=LostReplyRetryRule(
+            already_done_http_status=404,
+            is_done=_are_users_dropped,
+            build_success_reply=lambda _applied, _body: [],
         ),
     )
     async def change_users(self, request: schema.ChangeUsers) -> list[str]:
@@ -161,7 +165,7 @@ class UserRecords:
                     self._check_password_key_is_current(change.changes.users[0].queries)
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
-        return change.left_out
+        return change.skipped_account_keys
 
     def check_capture_options(self, changed: Iterable[User]) -> None:
         """Raise ConflictError if the `--tables` or `--queries-as` options of these users are too
@@ -237,7 +241,7 @@ class _ResolvedAccount:
     name: str
     host: str
     stored: User | None
-    is_own: bool
+    is_node_local: bool
 
 
 class UserOperations:
@@ -294,10 +298,12 @@ class UserOperations:
         "/users",
         role=Role.ADMIN,
         summary="Create a user for API, command line and SQL",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
         dials=(),
     )
-    async def create(self, request: schema.CreateUser, call: Call) -> replies.NewUserData:
+    async def create(
+        self, request: schema.CreateUser, call: HttpRequestContext
+    ) -> replies.NewUserData:
         """Create a user; its password is shown only here."""
         number, host = self._channel_number(request.channel), request.host or ANY_HOST
         captured = await self._build_capture_fields(request, request.name, User())
@@ -320,10 +326,12 @@ class UserOperations:
         name="change_user",
         role=Role.ADMIN,
         summary="Change a user's role, password, tables or account at the source",
-        failures=CHANGE_ERROR_STATUSES,
+        error_statuses=CHANGE_ERROR_STATUSES,
         dials=(),
     )
-    async def change(self, request: schema.ChangeUser, call: Call) -> replies.NewUserData:
+    async def change(
+        self, request: schema.ChangeUser, call: HttpRequestContext
+    ) -> replies.NewUserData:
         """Change a user's role, password, tables or account on the source. The rights of a user
         that was created by `server start` cannot be changed here.
         """
@@ -356,12 +364,12 @@ class UserOperations:
             # Decide whether to store the new password for `mysql_native_password` too. Accounts
             # from `server start` always need that. Otherwise it depends on whether the new role is
             # `replication`, or, without a new role, on how the old password was stored.
-            native = account.is_own or (
+            native = account.is_node_local or (
                 REPLICATION in rights if rights else allows_native_password(stored)
             )
             user = await _user_with_password(account.name, password, native=native)
         user.MergeFrom(User(host=account.host, channel=self._channel_number(request.channel)))
-        if account.is_own and password:
+        if account.is_node_local and password:
             await self._store_listener_users(
                 partial(
                     set_listener_passwords, order=build_change_users_request(user, is_new=False)
@@ -378,12 +386,16 @@ class UserOperations:
         return reply
 
     @Route(
-        "DELETE", "/users", role=Role.ADMIN, summary="Drop a user", failures=CHANGE_ERROR_STATUSES
+        "DELETE",
+        "/users",
+        role=Role.ADMIN,
+        summary="Drop a user",
+        error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def drop(self, request: schema.NameUser) -> list[replies.UserData]:
         """Drop a user; returns the remaining users."""
         account = self._resolve_account(request, "kingbus user drop", {})
-        if account.is_own:
+        if account.is_node_local:
             await self._store_listener_users(partial(remove_listener_users, names={account.name}))
         if account.stored is not None:
             user = schema.ChangedUser(name=account.name, host=account.host)
@@ -410,7 +422,7 @@ class UserOperations:
                     "at the source to use it with",
                     hint="name one: --queries-as SOURCE_USER",
                 )
-            sealed = (await self._keys.wait()).seal(
+            sealed = (await self._keys.wait_for_cluster_key()).seal(
                 request.queries_password, QUERIES_PASSWORD_PURPOSE
             )
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
@@ -421,7 +433,9 @@ class UserOperations:
             raise capture.shadowed_user_error(name)
         return fields
 
-    async def _capture_warnings_for_user(self, user: replies.UserData, call: Call) -> list[str]:
+    async def _capture_warnings_for_user(
+        self, user: replies.UserData, call: HttpRequestContext
+    ) -> list[str]:
         stored = self._states()[""].users.get(account_key(user.name, user.host))
         found = await self._slips(stored, user.channel) if stored else []
         return [*found, *capture.table_filter_bypass_warnings(user, call.caller)]
@@ -486,7 +500,7 @@ class UserOperations:
             name=name,
             host=host,
             stored=None if stored is None or stored.HasField("end") else stored,
-            is_own=not number
+            is_node_local=not number
             and any(
                 key in listener_user_names(each) for each in self._listener_configs_by_channel()
             ),

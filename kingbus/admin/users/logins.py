@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 import trio
 
 from kingbus.accounts.roles import Caller, highest_role_for_rights
-from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, Users
+from kingbus.accounts.users import ADMIN, REPLICATION, ServerUser, UserDirectory
 from kingbus.admin.common.catch_up import LaggingError
 from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.mysql import auth
@@ -18,7 +18,7 @@ from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 
 
-class Logins:
+class AdminApiAccountChecker:
     """Authenticates accounts for the admin API.
 
     `users` returns the cluster's users, `listener` returns this node's own listener with its users,
@@ -44,7 +44,7 @@ class Logins:
         self._stored = users
         self._listener = listener
         self._channels = channels
-        self._users = Users()
+        self._users = UserDirectory()
         self._seen: tuple[object, object] = (None, None)
         # The lock allows only one password hash at a time, so that unauthenticated clients cannot
         # occupy more than one core.
@@ -58,17 +58,17 @@ class Logins:
                 hint="ask another node",
             )
 
-    def knows(self, name: str) -> bool:
+    def has_user_named(self, name: str) -> bool:
         """Return whether there is an account with this name."""
         self._refresh_users()
-        return self._users.knows(name)
+        return self._users.has_user_named(name)
 
     def have_administrator(self) -> bool:
         """Return whether any account has the role admin."""
         self._refresh_users()
-        return self._users.have(ADMIN)
+        return self._users.any_user_has_right(ADMIN)
 
-    async def check(
+    async def authenticate_password(
         self, name: str, password: str, *, host: str, client: ConnectionTls = NO_TLS_CONNECTION
     ) -> Caller | None:
         """Check a name and a password, and return the caller.
@@ -78,7 +78,7 @@ class Logins:
         """
         self._refresh_users()
         user, given = self._users.find(name, host), password.encode()
-        account = self._users.account(name, user)
+        account = self._users.build_auth_account(name, user)
         if not 0 < len(given) <= auth.PASSWORD_BYTES_MAX:
             is_right = False
         elif not (is_right := _matches_fast_digest(account, given)):
@@ -90,7 +90,7 @@ class Logins:
         # of the binary log, which the API cannot enforce.
         if user is None or not is_right or user.end is not None or not user.require.is_met(client):
             return None
-        self._users.remember(user, given)
+        self._users.cache_fast_auth_digest(user, given)
         return self._caller_for_user(user)
 
     def certified(self, client: ConnectionTls, *, host: str) -> Caller | None:
@@ -120,7 +120,7 @@ class Logins:
             account=user.name,
             role=highest_role_for_rights(user.rights),
             channel=self._channel_name_for_number(user.channel),
-            is_filtered=bool(user.tables),
+            has_table_filter=bool(user.tables),
         )
 
     def _channel_name_for_number(self, number: int) -> str:

@@ -35,7 +35,7 @@ class PlannedUserChange:
     """
 
     changes: UserChanges | None
-    left_out: list[str] = field(default_factory=list)
+    skipped_account_keys: list[str] = field(default_factory=list)
 
 
 def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUserChange:
@@ -55,14 +55,14 @@ def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUs
     present = [user for user in order.users if user.key in seen]
     if order.action == "drop":
         changes = UserChanges(dropped=[user.key for user in present])
-        return PlannedUserChange(changes=changes if present else None, left_out=missing)
+        return PlannedUserChange(changes=changes if present else None, skipped_account_keys=missing)
     users = {user.key: _apply_change_to_user(seen[user.key], user, order) for user in present}
     same = [key for key, user in users.items() if user == seen[key]]
     changed = [user for key, user in users.items() if key not in same]
     if order.action == "revoke":
         missing += same
     return PlannedUserChange(
-        changes=UserChanges(users=changed) if changed else None, left_out=missing
+        changes=UserChanges(users=changed) if changed else None, skipped_account_keys=missing
     )
 
 
@@ -126,7 +126,9 @@ def _plan_user_creation(
         raise ConflictError(
             f"cannot create more users: there may be {USERS_MAX} users at most in a cluster"
         )
-    return PlannedUserChange(changes=UserChanges(users=new) if new else None, left_out=taken)
+    return PlannedUserChange(
+        changes=UserChanges(users=new) if new else None, skipped_account_keys=taken
+    )
 
 
 def _build_new_user(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:

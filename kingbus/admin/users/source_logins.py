@@ -58,7 +58,8 @@ class SourceLoginChecker:
         users = [
             (user, (names[user.channel], account))
             for _, user in sorted(state.users.items())
-            if user.channel in names and (account := user_from_stored_record(user).queries)
+            if user.channel in names
+            and (account := user_from_stored_record(user).query_forwarding_account)
         ]
         results = await self._try_source_logins({login for _, login in users})
         return [
@@ -99,7 +100,7 @@ class SourceLoginChecker:
             return "unchecked", "this node does not forward statements to the source"
         try:
             link = await access.open(
-                access.present(), account, ClientSessionOptions(), LOGIN_SECONDS_MAX
+                access.require_current_source(), account, ClientSessionOptions(), LOGIN_SECONDS_MAX
             )
         except MySQLError as error:
             result = "refused" if error.code == _ER_ACCESS_DENIED else "unchecked"

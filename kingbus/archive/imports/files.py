@@ -31,8 +31,8 @@ from kingbus.binlog.header import (
     EventHeader,
 )
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
-from kingbus.binlog.mariadb_gtid import Position
-from kingbus.texts import and_more_suffix, counted
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.texts import and_more_suffix, format_count_with_noun
 
 FIRST_EVENTS_BYTES_MAX: Final = 17 << 20
 """The maximum number of bytes read at the start of a binlog file to find its FORMAT_DESCRIPTION and
@@ -69,26 +69,26 @@ class FileHead:
 
     header: EventHeader
     description: FormatDescription
-    listed: GtidSet
+    previous_gtids: GtidSet
     """The GTIDs that the server had logged before this file, from its PREVIOUS_GTIDS or GTID_LIST
     event.
     """
-    position: Position | None
+    mariadb_position: MariadbGtidPosition | None
     """For a MariaDB file, the last GTID of each replication domain before the file. It is kept
     besides the GTID set, because a set does not show which transaction came last.
     """
 
 
 @dataclass(slots=True, kw_only=True)
-class FoundFile:
-    """A binlog file found for the import. It has either a `head` or a `fault`. `shown` is its path
-    relative to the import directory.
+class FoundBinlogFile:
+    """A binlog file found for the import. It has either a `first_events` or a `read_error`.
+    `display_path` is its path relative to the import directory.
     """
 
     path: Path
-    shown: str
-    head: FileHead | None = None
-    fault: ImportRefusedError | None = None
+    display_path: str
+    first_events: FileHead | None = None
+    read_error: ImportRefusedError | None = None
     is_truncated: bool = False
     """Whether reading has shown that the file's gzip stream ends early."""
 
@@ -102,7 +102,7 @@ class FoundFile:
         )
         return self.path.name[: found.end()] if found else ""
 
-    def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
+    def read_chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
         """Yield the file's decompressed bytes with the "in use" flag cleared, as a server would
         send them. Raises ImportRefusedError.
         """
@@ -115,12 +115,12 @@ class FoundFile:
                 yield bytes(chunk)
         except (gzip.BadGzipFile, zlib.error, zstandard.ZstdError) as error:
             raise ImportRefusedError(
-                f"{self.shown} cannot be decompressed: {error}",
+                f"{self.display_path} cannot be decompressed: {error}",
                 hint=f"decompress it yourself, or {REPLACE_FILE_HINT}",
             ) from error
         except OSError as error:
             raise ImportRefusedError(
-                f"{self.shown} cannot be read: {error.strerror or error}",
+                f"{self.display_path} cannot be read: {error.strerror or error}",
                 hint="make it readable for this user",
             ) from error
 
@@ -129,11 +129,11 @@ class FoundFile:
 class DirectoryContents:
     """The result of searching the import directory: its binlog files, and notes for the user."""
 
-    files: list[FoundFile] = field(default_factory=list)
+    files: list[FoundBinlogFile] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    indexed: set[str] = field(default_factory=set)
+    names_in_index_files: set[str] = field(default_factory=set)
     """The binlog file names listed in any `.index` files in the directory."""
-    uuids: dict[Path, str] = field(default_factory=dict)
+    server_uuids_by_folder: dict[Path, str] = field(default_factory=dict)
     """The server UUID from each `auto.cnf` file, by folder."""
 
 
@@ -161,23 +161,27 @@ def find_files(directory: Path, *, without: Path | None = None) -> DirectoryCont
     """
     found, others, relay_logs = DirectoryContents(), [], 0
     for path in _walk_directory(directory, without, found.notes):
-        file = FoundFile(path=path, shown=str(path.relative_to(directory)))
+        file = FoundBinlogFile(path=path, display_path=str(path.relative_to(directory)))
         magic = b""
         try:
-            magic = next(file.chunks(FIRST_EVENT_POSITION), b"")
+            magic = next(file.read_chunks(FIRST_EVENT_POSITION), b"")
             if magic in {FILE_MAGIC, ENCRYPTED_MAGIC}:
-                file.head = _read_first_events(file)
+                file.first_events = _read_first_events(file)
         except ImportRefusedError as error:
-            file.fault = error
+            file.read_error = error
         if magic not in {FILE_MAGIC, ENCRYPTED_MAGIC}:
             others.append(file)
-        elif file.head.header.flags & FLAG_RELAY_LOG if file.head else "relay" in path.name:
+        elif (
+            file.first_events.header.flags & FLAG_RELAY_LOG
+            if file.first_events
+            else "relay" in path.name
+        ):
             relay_logs += 1
         else:
             found.files.append(file)
     _classify_other_files(others, found)
     if relay_logs:
-        found.notes.append(f"left out {counted(relay_logs, 'relay log')}")
+        found.notes.append(f"left out {format_count_with_noun(relay_logs, 'relay log')}")
     return found
 
 
@@ -200,7 +204,7 @@ def _walk_directory(directory: Path, without: Path | None, notes: list[str]) -> 
                 yield path
 
 
-def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents) -> None:
+def _classify_other_files(others: Iterable[FoundBinlogFile], found: DirectoryContents) -> None:
     """Classify the files that were not recognized as binlog files.
 
     A file that has the name of a missing binlog file is recorded as that binlog file, with a fault.
@@ -213,22 +217,22 @@ def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents)
             file.name and file.name not in names and file.path.suffix not in _SIDECAR_FILE_SUFFIXES
         )
         if is_absent and (not bases or binlog_base_name(file.name) in bases):
-            file.fault = file.fault or ImportRefusedError(
-                f"{file.shown} is empty, or not a binlog file in plain, gzip or zstd form",
+            file.read_error = file.read_error or ImportRefusedError(
+                f"{file.display_path} is empty, or not a binlog file in plain, gzip or zstd form",
                 hint=f"unpack it, or {REPLACE_FILE_HINT}",
             )
             found.files.append(file)
-        elif file.fault is not None:
-            unread.append(file.fault)
+        elif file.read_error is not None:
+            unread.append(file.read_error)
         elif _UNSUPPORTED_ARCHIVE_PATTERN.search(file.path.name):
-            packed.append(file.shown)
+            packed.append(file.display_path)
         elif file.path.suffix == ".index":
-            found.indexed.update(
+            found.names_in_index_files.update(
                 re.findall(r"([^/\\\n]+\.\d{6,10})\r?$", _read_text_file(file), re.MULTILINE)
             )
         elif file.path.name == "auto.cnf":
             for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _read_text_file(file)):
-                found.uuids[file.path.parent] = uuid
+                found.server_uuids_by_folder[file.path.parent] = uuid
     if packed:
         more = and_more_suffix(len(packed) - 1)
         found.notes.append(
@@ -240,13 +244,13 @@ def _classify_other_files(others: Iterable[FoundFile], found: DirectoryContents)
         found.notes.append(f"left out: {unread[0]}{more}")
 
 
-def _read_text_file(file: FoundFile) -> str:
+def _read_text_file(file: FoundBinlogFile) -> str:
     with suppress(OSError), file.path.open("rb") as opened:
         return opened.read(TEXT_FILE_BYTES_MAX).decode(errors="replace")
     return ""
 
 
-def _read_decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
+def _read_decompressed(file: FoundBinlogFile, size: int) -> Iterator[bytes]:
     """Yield the content of a plain, gzip or zstd file, in chunks of up to `size` bytes.
 
     A truncated compressed stream yields the bytes up to the truncation, just as a truncated plain
@@ -297,8 +301,8 @@ def compare_stream_lengths(one: Iterable[bytes], other: Iterable[bytes]) -> int 
             return len(left) - len(right)
 
 
-def _read_first_events(file: FoundFile) -> FileHead:
-    chunks, data = file.chunks(4096), bytearray()
+def _read_first_events(file: FoundBinlogFile) -> FileHead:
+    chunks, data = file.read_chunks(4096), bytearray()
 
     def part(at: int, size: int) -> bytes:
         while len(data) < min(at + size, FIRST_EVENTS_BYTES_MAX) and (more := next(chunks, b"")):
@@ -311,7 +315,7 @@ def _read_first_events(file: FoundFile) -> FileHead:
             if len(event := part(at, header.size)) == header.size:
                 return header, event
         raise ImportRefusedError(
-            f"{file.shown} is cut off in its first events", hint=REPLACE_FILE_HINT
+            f"{file.display_path} is cut off in its first events", hint=REPLACE_FILE_HINT
         )
 
     def type_at(at: int) -> int | None:
@@ -335,7 +339,7 @@ def _read_first_events(file: FoundFile) -> FileHead:
             )
         if not header.log_pos and not header.flags & FLAG_RELAY_LOG:
             raise ImportRefusedError(
-                f"{file.shown} lacks its beginning",
+                f"{file.display_path} lacks its beginning",
                 hint="fetch it again from the server with mysqlbinlog, without --start-position",
             )
         at = FIRST_EVENT_POSITION + header.size
@@ -354,14 +358,16 @@ def _read_first_events(file: FoundFile) -> FileHead:
             position = position_in_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
     except MalformedEventError as error:
         raise ImportRefusedError(
-            f"{file.shown} is damaged: {error}", hint=REPLACE_FILE_HINT
+            f"{file.display_path} is damaged: {error}", hint=REPLACE_FILE_HINT
         ) from error
-    return FileHead(header=header, description=description, listed=listed, position=position)
+    return FileHead(
+        header=header, description=description, previous_gtids=listed, mariadb_position=position
+    )
 
 
-def _encrypted_file_error(file: FoundFile, program: str) -> ImportRefusedError:
+def _encrypted_file_error(file: FoundBinlogFile, program: str) -> ImportRefusedError:
     return ImportRefusedError(
-        f"{file.shown} was encrypted by the server",
+        f"{file.display_path} was encrypted by the server",
         hint=f"fetch the files into an empty directory with `{program} --read-from-remote-server "
         "--raw --to-last-log --host=HOST --user=USER -p FIRST_FILE`, and import that",
     )

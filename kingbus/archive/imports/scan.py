@@ -10,9 +10,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from kingbus.archive.chunks import CHUNK_BYTES
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.archive.file_stream import FilePackets, create_ingest_stream
-from kingbus.archive.imports.files import REPLACE_FILE_HINT, FileHead, FoundFile, ImportRefusedError
+from kingbus.archive.imports.files import (
+    REPLACE_FILE_HINT,
+    FileHead,
+    FoundBinlogFile,
+    ImportRefusedError,
+)
 from kingbus.binlog.errors import MalformedEventError, SourceError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Rotate
@@ -24,42 +29,42 @@ from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.crc import crc32
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import Contents, summarize_batch_contents
+from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
 from kingbus.relay.served_batch import ServedBatch
 
 
 @dataclass(slots=True, kw_only=True)
-class Scan:
-    """The result of reading one binlog file. `row` describes the file up to its last complete
-    transaction.
+class ScannedBinlogFile:
+    """The result of reading one binlog file. `file_metadata` describes the file up to its last
+    complete transaction.
     """
 
-    file: FoundFile
-    head: FileHead
-    row: FileRow
+    file: FoundBinlogFile
+    first_events: FileHead
+    file_metadata: FileRow
     bytes_read: int = 0
-    crcs: list[int] = field(default_factory=list)
+    chunk_crcs: list[int] = field(default_factory=list)
     gtids: GtidSet = field(default_factory=GtidSet)
     first_gtid: GtidSet = field(default_factory=GtidSet)
-    contents: Contents = field(default_factory=Contents)
-    has_anonymous: bool = False
-    has_end: bool = False
+    tables_and_statements: BinlogContentSummary = field(default_factory=BinlogContentSummary)
+    has_anonymous_transactions: bool = False
+    ends_with_rotate_or_stop: bool = False
     """Whether the file's last event is a ROTATE or STOP event."""
-    following: str = ""
+    next_file_name: str = ""
     """The name of the next file according to this file's ROTATE event; empty if there is no such
     event.
     """
-    own_uuids: Counter[bytes] = field(default_factory=Counter)
+    transaction_counts_by_uuid: Counter[bytes] = field(default_factory=Counter)
     """A sample of the transactions that the file's own server originated, counted by the UUID in
     their GTIDs. The import takes the most common UUID as that server's `server_uuid`.
     """
 
     @property
     def size(self) -> int:
-        return self.row.end_position
+        return self.file_metadata.end_position
 
     @property
-    def rest(self) -> int:
+    def incomplete_tail_bytes(self) -> int:
         """The number of bytes after the last complete transaction."""
         return self.bytes_read - self.size
 
@@ -69,20 +74,21 @@ class Scan:
 
         Blocks. Raises ImportRefusedError if those bytes have changed.
         """
-        chunks = self.file.chunks()
-        for at, crc in zip(range(0, self.size, CHUNK_BYTES), self.crcs, strict=False):
+        chunks = self.file.read_chunks()
+        for at, crc in zip(range(0, self.size, CHUNK_BYTES), self.chunk_crcs, strict=False):
             chunk = next(chunks, b"")[: self.bytes_read - at]
             if crc32(chunk) != crc:
                 raise ImportRefusedError(
-                    f"{self.file.shown} has changed during the import", hint="repeat the command"
+                    f"{self.file.display_path} has changed during the import",
+                    hint="repeat the command",
                 )
             yield chunk[: self.size - at]
 
 
-def scan_file(file: FoundFile) -> Scan:
+def scan_file(file: FoundBinlogFile) -> ScannedBinlogFile:
     """Read and check a whole binlog file. Blocks, and raises ImportRefusedError."""
-    if file.fault is not None:
-        raise file.fault
+    if file.read_error is not None:
+        raise file.read_error
     try:
         try:
             return _scan_in_gtid_mode(file, gtid_mode=True)
@@ -90,21 +96,24 @@ def scan_file(file: FoundFile) -> Scan:
             # A file does not state whether all its transactions have GTIDs. Assuming that they do
             # is much faster, so the slower mode is only the fallback.
             return _scan_in_gtid_mode(file, gtid_mode=False)
-    except (SourceError, DamagedError, MalformedEventError) as error:
+    except (SourceError, DamagedObjectError, MalformedEventError) as error:
         raise ImportRefusedError(
-            f"{file.shown} is damaged: {error}", hint=REPLACE_FILE_HINT
+            f"{file.display_path} is damaged: {error}", hint=REPLACE_FILE_HINT
         ) from error
 
 
-def _scan_in_gtid_mode(file: FoundFile, *, gtid_mode: bool) -> Scan:
-    head = file.head
+def _scan_in_gtid_mode(file: FoundBinlogFile, *, gtid_mode: bool) -> ScannedBinlogFile:
+    head = file.first_events
     assert head is not None
     # Use a placeholder name, because the real name is derived later from ROTATE events.
     row = FileRow(name="the file")
     row.start.checksum_algorithm = head.description.checksum
-    if head.position is not None:
-        row.fallen = format_out_of_order_domains(head.listed, head.position)
-    scan, executed = Scan(file=file, head=head, row=row), head.listed.copy()
+    if head.mariadb_position is not None:
+        row.fallen = format_out_of_order_domains(head.previous_gtids, head.mariadb_position)
+    scan, executed = (
+        ScannedBinlogFile(file=file, first_events=head, file_metadata=row),
+        head.previous_gtids.copy(),
+    )
     packets, stream = (
         FilePackets(row, "it"),
         create_ingest_stream(row, executed, gtid_mode=gtid_mode),
@@ -117,60 +126,60 @@ def _scan_in_gtid_mode(file: FoundFile, *, gtid_mode: bool) -> Scan:
             for batch in batches:
                 _add_batch_to_scan(scan, batch)
 
-    for chunk in file.chunks():
+    for chunk in file.read_chunks():
         scan.bytes_read += len(chunk)
-        scan.crcs.append(crc32(chunk))
+        scan.chunk_crcs.append(crc32(chunk))
         for part in packets.feed(chunk):
             stream.receive(part)
         take(idle=False)
     # Only MySQL 5.6 can write a binlog file with a single event, which needs a final ROTATE packet
     # to be parsed.
     if parse_server_version(head.description.server_version).series == (5, 6):
-        stream.receive(packets.ending())
+        stream.receive(packets.final_rotate_packet())
     take(idle=True)
     if not scan.size:
         raise ImportRefusedError(
-            f"{file.shown} ends within its first events", hint=REPLACE_FILE_HINT
+            f"{file.display_path} ends within its first events", hint=REPLACE_FILE_HINT
         )
-    scan.gtids = executed.subtract(head.listed)
+    scan.gtids = executed.subtract(head.previous_gtids)
     return scan
 
 
-def _add_batch_to_scan(scan: Scan, batch: IngestedBatch) -> None:
-    meta, row = batch.meta, scan.row
+def _add_batch_to_scan(scan: ScannedBinlogFile, batch: IngestedBatch) -> None:
+    meta, row = batch.meta, scan.file_metadata
     if meta.gap_before:
         start = meta.start_position - meta.gap_before
-        raise DamagedError(
+        raise DamagedObjectError(
             f"the file lacks the events from position {start} to {meta.start_position}"
         )
     if meta.HasField("file_start"):
         row.start.CopyFrom(meta.file_start)
-    served = ServedBatch.of(b"", meta, memoryview(batch.packets))
+    served = ServedBatch.from_decoded_entry(b"", meta, memoryview(batch.packets))
     contents = summarize_batch_contents(
         served, served.count, has_checksums=bool(row.start.checksum_algorithm)
     )
-    scan.contents = scan.contents.union(contents)
+    scan.tables_and_statements = scan.tables_and_statements.union(contents)
     if meta.gtid_runs:
         first, last = meta.gtid_runs[0], meta.gtid_runs[-1]
-        scan.has_anonymous |= not all(run.uuid for run in meta.gtid_runs)
+        scan.has_anonymous_transactions |= not all(run.uuid for run in meta.gtid_runs)
         if first.uuid and not scan.first_gtid:
             scan.first_gtid.add(first.uuid, first.tag, first.first, first.first)
         begin = _events_from_packet(batch, int.from_bytes(meta.transaction_packets[-4:], "little"))
-        if last.uuid and EventHeader.decode(begin).server_id == scan.head.header.server_id:
-            scan.own_uuids[last.uuid] += last.last - last.first + 1
+        if last.uuid and EventHeader.decode(begin).server_id == scan.first_events.header.server_id:
+            scan.transaction_counts_by_uuid[last.uuid] += last.last - last.first + 1
     if not meta.visible_packets:
         return
     row.end_position = meta.visible_position
     row.first_time = row.first_time or meta.first_time
     row.last_time = meta.last_time or row.last_time
-    scan.has_end, scan.following = False, ""
+    scan.ends_with_rotate_or_stop, scan.next_file_name = False, ""
     event = _events_from_packet(batch, meta.visible_packets - 1)
     if meta.last_transaction.end_position != meta.visible_position and len(event) >= HEADER_BYTES:
         header = EventHeader.decode(event)
-        scan.has_end = header.type in {EventType.ROTATE, EventType.STOP}
+        scan.ends_with_rotate_or_stop = header.type in {EventType.ROTATE, EventType.STOP}
         if header.type == EventType.ROTATE:
-            crc_bytes = scan.head.description.crc_bytes
-            scan.following = Rotate.decode(event[: header.size], crc_bytes=crc_bytes).file_name
+            crc_bytes = scan.first_events.description.crc_bytes
+            scan.next_file_name = Rotate.decode(event[: header.size], crc_bytes=crc_bytes).file_name
 
 
 def _events_from_packet(batch: IngestedBatch, packet: int) -> memoryview:

@@ -23,14 +23,14 @@ from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.file_notes import encode_search_notes
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
-from kingbus.archive.imports.scan import Scan
-from kingbus.archive.imports.sequence import differences
-from kingbus.archive.origin import Origin, numbered, pack_name_runs
+from kingbus.archive.imports.scan import ScannedBinlogFile
+from kingbus.archive.imports.sequence import diff_previous_gtids
+from kingbus.archive.origin import RestoreMetadata, offset_binlog_name, pack_name_runs
 from kingbus.archive.pieces import (
-    MID_TRANSACTION_LEVEL,
+    MID_TRANSACTION_MERGE_LEVEL,
     PIECE_OBJECT_BYTES_MAX,
-    Piece,
-    Pieces,
+    BinlogPiece,
+    BinlogPieceSet,
     decode_piece_object,
 )
 from kingbus.archive.store import Store
@@ -39,11 +39,11 @@ from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.versions import server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import GTID, POSITION_MODE
-from kingbus.state.by_position import GTIDS_BY_POSITION_KEY, inherited_settings
+from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
+from kingbus.state.by_position import GTIDS_BY_POSITION_KEY, settings_for_next_connection
 from kingbus.state.identity import derive_server_identity
 from kingbus.texts import quote_shell_word
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 IMPORTED_FILES_EPOCH: Final = 1
 OTHER_ARCHIVE_HINT: Final = "name an empty directory or S3 prefix with --to"
@@ -57,7 +57,7 @@ class ImportResult:
 
     executed: GtidSet
     source: ReceiverSession
-    added: int
+    added_file_count: int
 
 
 class ImportWriter:
@@ -69,31 +69,36 @@ class ImportWriter:
         self._store = store
         self._compression = compression
         catalogue = Catalogue(store)
-        catalogue.take(catalogue.load())
+        catalogue.update_cache(catalogue.load())
         for fault in find_catalogue_faults(catalogue):
             raise self._build_refusal_error(f"is damaged: {fault.file}: {fault.problem}")
         self._held = catalogue.files()
         self._named = {file.row.served_name: file for file in self._held}
 
     def _build_refusal_error(self, why: str, hint: str = OTHER_ARCHIVE_HINT) -> ImportRefusedError:
-        return ImportRefusedError(f"the archive {self._store.shown} {why}", hint=hint)
+        return ImportRefusedError(f"the archive {self._store.display_location} {why}", hint=hint)
 
     def write(
-        self, scans: Sequence[Scan], *, uuid: str, purged: GtidSet, begin: Callable[[str], None]
+        self,
+        scans: Sequence[ScannedBinlogFile],
+        *,
+        uuid: str,
+        purged: GtidSet,
+        begin: Callable[[str], None],
     ) -> ImportResult:
         """Add the files that the archive lacks, calling `begin` with each file's path.
 
         `uuid` is the server's UUID if it is known. `purged` has the GTIDs that the server executed
         but that no binlog file lists.
         """
-        ordinal, executed, origin = self._start(scans, purged)
+        ordinal, executed, origin = self._find_start_in_archive(scans, purged)
         source = _infer_source_server(
             scans, executed, uuid, self._held[-1].origin.source if self._held else None
         )
         origin, added = replace(origin, source=source), 0
         for at, scan in enumerate(scans, ordinal):
-            begin(scan.file.shown)
-            row, after = scan.row, executed.union(scan.gtids)
+            begin(scan.file.display_path)
+            row, after = scan.file_metadata, executed.union(scan.gtids)
             # Use the file's sequence number as its Raft log index, because imported files have
             # none. A restored log begins after the highest index, so any rising numbers will do.
             row.ordinal = row.first_index = row.last_index = at
@@ -102,17 +107,21 @@ class ImportWriter:
             if held is None or not self._is_fully_archived(held, scan):
                 if not added:
                     self._check_may_add(scan, held)
-                pieces = (held.pieces if held else None) or Pieces(at, row.name)
-                file = ArchivedFile.in_pieces(row, pieces, executed, after, origin=origin)
+                pieces = (held.open_file_pieces if held else None) or BinlogPieceSet(at, row.name)
+                file = ArchivedFile.from_open_file_pieces(
+                    row, pieces, executed, after, origin=origin
+                )
                 (self._write_whole_file if row.closed else self._write_pieces)(scan, file, pieces)
                 added += 1
             executed = after
             origin = replace(
                 origin, names=pack_name_runs([(row.name, IMPORTED_FILES_EPOCH)], origin.names)
             )
-        return ImportResult(executed=executed, source=source, added=added)
+        return ImportResult(executed=executed, source=source, added_file_count=added)
 
-    def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
+    def _find_start_in_archive(
+        self, scans: Sequence[ScannedBinlogFile], purged: GtidSet
+    ) -> tuple[int, GtidSet, RestoreMetadata]:
         """Determine where the imported binlog files fit into the archive.
 
         Return the first file's sequence number, the GTID set executed before that file, and the
@@ -121,37 +130,43 @@ class ImportWriter:
         """
         first, purged = scans[0], _find_unlogged_gtids(scans[-1], purged)
         if not self._held:
-            return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
+            return (
+                1,
+                first.first_events.previous_gtids.union(purged),
+                RestoreMetadata(relay_identity_seed=1 + secrets.randbits(63)),
+            )
         last = self._held[-1]
         if not last.after.contains(purged):
             raise self._build_refusal_error(
                 "was created by an import without the GTIDs in this --gtid-purged"
             )
-        if (same := self._named.get(first.row.name)) is not None:
-            return same.row.ordinal, same.before, same.origin
+        if (same := self._named.get(first.file_metadata.name)) is not None:
+            return same.row.ordinal, same.gtids_before, same.origin
         for scan in scans:
-            if (same := self._named.get(scan.row.name)) is not None:
+            if (same := self._named.get(scan.file_metadata.name)) is not None:
                 self._is_fully_archived(same, scan)
                 raise self._build_refusal_error(
-                    f"begins with {scan.row.name}, and older binlog files cannot be imported "
+                    f"begins with {scan.file_metadata.name}, and "
+                    "older binlog files cannot be imported "
                     "before that file",
                     f"{OTHER_ARCHIVE_HINT}, or add --first-file "
-                    f"{quote_shell_word(scan.file.shown)}",
+                    f"{quote_shell_word(scan.file.display_path)}",
                 )
-        missing, unknown = differences(last.after, first.head)
+        missing, unknown = diff_previous_gtids(last.after, first.first_events)
         source = last.origin.source
         if (
             missing
-            or unknown.subtract(self._held[0].before)
+            or unknown.subtract(self._held[0].gtids_before)
             or not last.row.closed
             # Without GTIDs, only a file that is in both the archive and the import proves that
             # nothing is missing.
-            or not first.head.listed
-            or numbered(last.row.name, 1) != first.row.name
-            or (source is not None and source.source_id != first.head.header.server_id)
+            or not first.first_events.previous_gtids
+            or offset_binlog_name(last.row.name, 1) != first.file_metadata.name
+            or (source is not None and source.source_id != first.first_events.header.server_id)
         ):
             raise self._build_refusal_error(
-                f"ends with {last.row.served_name}, and {first.file.shown} is not the binlog file "
+                f"ends with {last.row.served_name}, and "
+                f"{first.file.display_path} is not the binlog file "
                 "that follows",
                 f"add the server's binlog files from {last.row.name} on to the import directory, "
                 f"or {OTHER_ARCHIVE_HINT}",
@@ -159,7 +174,7 @@ class ImportWriter:
         names = pack_name_runs([(last.row.served_name, last.row.epoch)], last.origin.names)
         return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
 
-    def _is_fully_archived(self, held: ArchivedFile, scan: Scan) -> bool:
+    def _is_fully_archived(self, held: ArchivedFile, scan: ScannedBinlogFile) -> bool:
         """Return whether the archive has the whole scanned file, rather than only its beginning.
 
         Raises ImportRefusedError if the archive has a different file under the same name.
@@ -170,16 +185,23 @@ class ImportWriter:
                 digest.update(chunk)
             if digest.hexdigest() == held.sha256:
                 return True
-        there = (held.chunk(self._store, number) for number in range(len(held.chunks)))
+        there = (
+            held.read_chunk(self._store, number) for number in range(len(held.stored_chunk_sizes))
+        )
         more = compare_stream_lengths(scan.chunks(), there)
-        if more is None or (more > 0 and held.row.closed) or (more < 0 and scan.row.closed):
+        if (
+            more is None
+            or (more > 0 and held.row.closed)
+            or (more < 0 and scan.file_metadata.closed)
+        ):
             raise self._build_refusal_error(
-                f"already has another file named {scan.row.name}, whose content differs from "
-                f"{scan.file.shown}"
+                f"already has another file named {scan.file_metadata.name}, "
+                "whose content differs from "
+                f"{scan.file.display_path}"
             )
-        return more <= 0 and (held.row.closed or not scan.row.closed)
+        return more <= 0 and (held.row.closed or not scan.file_metadata.closed)
 
-    def _check_may_add(self, scan: Scan, held: ArchivedFile | None) -> None:
+    def _check_may_add(self, scan: ScannedBinlogFile, held: ArchivedFile | None) -> None:
         """Raise ImportRefusedError if the file cannot be added to this archive.
 
         Files can be added only to an archive written solely by imports, because a cluster numbers
@@ -190,45 +212,57 @@ class ImportWriter:
             it is None or it.source_address for it in sources
         ):
             raise self._build_refusal_error(
-                f"belongs to a cluster, so {scan.file.shown} cannot be imported into that archive"
+                f"belongs to a cluster, so {scan.file.display_path} "
+                "cannot be imported into that archive"
             )
-        if held is None and self._held and scan.row.ordinal <= self._held[-1].row.ordinal:
+        if held is None and self._held and scan.file_metadata.ordinal <= self._held[-1].row.ordinal:
             raise self._build_refusal_error(
-                f"already has another file in the place of {scan.file.shown} in its sequence of "
+                "already has another file in the place of "
+                f"{scan.file.display_path} in its sequence of "
                 "binlog files"
             )
 
-    def _write_whole_file(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
+    def _write_whole_file(
+        self, scan: ScannedBinlogFile, file: ArchivedFile, pieces: BinlogPieceSet
+    ) -> None:
         chunks = scan.chunks()
 
         async def read(_size: int) -> bytes:
             return next(chunks)
 
         async def upload() -> ArchivedFile | None:
-            threads = Threads(1, abandoned=True)
-            running = FileUpload(self._store, threads, scan.row, size=scan.size, read=read)
+            threads = BlockingCallRunner(1, abandoned=True)
+            running = FileUpload(
+                self._store, threads, scan.file_metadata, size=scan.size, read=read
+            )
             return await running.run(file.after, self._compression, lambda: True)
 
         entry = trio.run(upload)
         assert entry is not None
-        data = replace(entry, origin=file.origin, notes=encode_search_notes(scan.contents)).encode()
-        self._put(entry.entry_key, data, lambda found: found == data)
+        data = replace(
+            entry, origin=file.origin, notes=encode_search_notes(scan.tables_and_statements)
+        ).encode()
+        self._put(entry.catalogue_entry_key, data, lambda found: found == data)
         # Ignore failures to delete the file's earlier partial uploads, because deleting may be
         # forbidden and they do no harm.
         with suppress(StoreError):
             for piece in pieces.all:
-                self._store.delete(pieces.key(piece))
+                self._store.delete(pieces.object_key(piece))
 
-    def _write_pieces(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
+    def _write_pieces(
+        self, scan: ScannedBinlogFile, file: ArchivedFile, pieces: BinlogPieceSet
+    ) -> None:
         start, end = file.size, 0
         for chunk in scan.chunks():
             end += len(chunk)
             if end > start:
-                piece = Piece(start, end, 0 if end == scan.size else MID_TRANSACTION_LEVEL)
-                self._put_piece(file, pieces.key(piece), piece, chunk[start - end :])
+                piece = BinlogPiece(
+                    start, end, 0 if end == scan.size else MID_TRANSACTION_MERGE_LEVEL
+                )
+                self._put_piece(file, pieces.object_key(piece), piece, chunk[start - end :])
                 start = end
 
-    def _put_piece(self, file: ArchivedFile, key: str, piece: Piece, data: bytes) -> None:
+    def _put_piece(self, file: ArchivedFile, key: str, piece: BinlogPiece, data: bytes) -> None:
         encoded = file.encode_piece(piece, data, self._compression)
         self._put(key, encoded, lambda found: decode_piece_object(found, key) == data)
 
@@ -241,14 +275,14 @@ class ImportWriter:
                 raise
 
 
-def _find_unlogged_gtids(last: Scan, purged: GtidSet) -> GtidSet:
+def _find_unlogged_gtids(last: ScannedBinlogFile, purged: GtidSet) -> GtidSet:
     """Return the GTIDs of the --gtid-purged option (`purged`) that no imported binlog file lists or
     contains.
 
     Raises ImportRefusedError if `purged` includes transactions after the last file, as a server's
     current `gtid_purged` may, because that would hide a gap.
     """
-    logged = last.head.listed.union(last.gtids)
+    logged = last.first_events.previous_gtids.union(last.gtids)
     ends = {(uuid, tag): end for uuid, tag, _, end in logged.runs()}
     rest = purged.subtract(logged)
     for uuid, tag, first, _ in rest.runs():
@@ -262,7 +296,7 @@ def _find_unlogged_gtids(last: Scan, purged: GtidSet) -> GtidSet:
 
 
 def _infer_source_server(
-    scans: Sequence[Scan], before: GtidSet, uuid: str, known: ReceiverSession | None
+    scans: Sequence[ScannedBinlogFile], before: GtidSet, uuid: str, known: ReceiverSession | None
 ) -> ReceiverSession:
     """Describe the source server from its binlog files. `known` is the description from an earlier
     import.
@@ -270,20 +304,30 @@ def _infer_source_server(
     If the UUID is wrong or missing, the relay treats the server as a new source and continues by
     GTID.
     """
-    head = scans[-1].head
+    head = scans[-1].first_events
     version, server_id = head.description.server_version, head.header.server_id
-    own = next((scan.own_uuids for scan in reversed(scans) if scan.own_uuids), None)
+    own = next(
+        (
+            scan.transaction_counts_by_uuid
+            for scan in reversed(scans)
+            if scan.transaction_counts_by_uuid
+        ),
+        None,
+    )
     if server_flavor_of(version) == MARIADB:
         uuid = derive_server_identity("", server_id)
     elif not uuid and own:
         uuid = str(UUID(bytes=own.most_common(1)[0][0]))
-    mode, variables = known.mode if known else GTID, inherited_settings(known)
+    mode, variables = known.mode if known else GTID_MODE, settings_for_next_connection(known)
     executed = before.copy()
     for scan in scans:
-        if scan.has_anonymous:
+        if scan.has_anonymous_transactions:
             mode, variables = POSITION_MODE, {}
         elif scan.gtids and mode == POSITION_MODE:
-            mode, variables = GTID, {GTIDS_BY_POSITION_KEY: str(executed.union(scan.first_gtid))}
+            mode, variables = (
+                GTID_MODE,
+                {GTIDS_BY_POSITION_KEY: str(executed.union(scan.first_gtid))},
+            )
         executed.update(scan.gtids)
     return ReceiverSession(
         source_uuid=uuid or (known.source_uuid if known else ""),
@@ -291,6 +335,6 @@ def _infer_source_server(
         source_version=version,
         flavor=server_flavor_of(version),
         mode=mode,
-        gtid_mode="ON" if mode == GTID else "OFF",
+        gtid_mode="ON" if mode == GTID_MODE else "OFF",
         variables=variables,
     )

@@ -5,14 +5,19 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import archive_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import say, show_fields, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, show_fields, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import format_size
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 archive_group = typer.Typer(
     name="archive", help="The archive of closed binlog files.", no_args_is_help=True
@@ -31,25 +36,29 @@ _ARCHIVE_FILE_COLUMNS = {
 
 @archive_group.command()
 def status(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the archive."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         archive = api.get_archive()
     if as_json:
         show_json(archive)
     elif archive is None:
-        say("no archive is configured")
+        print_stdout("no archive is configured")
     else:
         show_fields(archive_fields(archive))
 
 
 @archive_group.command("list")
 def list_files(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the files in the archive. Exits with 1 if some cannot be read."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         archive, files = api.get_archive(), api.get_archive_files()
     show_json(files) if as_json else show_table(files, _ARCHIVE_FILE_COLUMNS)
     if archive is not None and (reason := archive.get("unreadable")):
@@ -106,7 +115,7 @@ def keys(
     source: _FromArchiveOption = None,
     config: _ConfigFileOption = None,
     key_file: _KeyFileOption = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show which encryption keys the archive still needs, and exit with 1 if a key is missing.
     Needs no running node.
@@ -167,22 +176,22 @@ def import_files(
             "suggest different servers or a reset.",
         ),
     ] = False,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Check existing binlog files and import them into an archive. Needs no running node.
 
     Relay logs and other files are left out. If there are several copies of a file, the longest copy
     is used.
     """
-    from kingbus.archive.imports.sequence import Selection
+    from kingbus.archive.imports.sequence import ImportOptions
     from kingbus.cli.archive.file_import import imported
     from kingbus.texts import quote_shell_word
 
-    selection = Selection(
-        first=first_file,
-        last=last_file,
+    selection = ImportOptions(
+        first_file=first_file,
+        last_file=last_file,
         server_ids=server_id or (),
-        accepts_cut_off=accept_cut_off,
+        accepts_truncated_file=accept_cut_off,
         accepts_time_jump=accept_time_jump,
     )
     done = imported(directory, to, config, selection, uuid=server_uuid, purged=gtid_purged)
@@ -191,17 +200,18 @@ def import_files(
         return
     show_fields(
         {
-            "Checked": f"{counted(done['files'], 'file')}, {format_size(done['bytes'])}",
-            "Imported": counted(done["files_added"], "file"),
+            "Checked": f"{format_count_with_noun(done['files'], 'file')}, "
+            f"{format_size(done['bytes'])}",
+            "Imported": format_count_with_noun(done["files_added"], "file"),
             "From": f"{done['first_file']}, {done['first_time']}",
             "To": f"{done['last_file']}:{done['last_position']}, {done['last_time']}",
             "Executed GTID set": done["executed_gtid_set"],
         }
     )
     for note in done["notes"]:
-        say(f"note: {note}")
+        print_stdout(f"note: {note}")
     place, file = quote_shell_word(done["archive"]), quote_shell_word(str(config or "FILE"))
-    say(f"next: kingbus storage restore --from {place} --config {file}")
+    print_stdout(f"next: kingbus storage restore --from {place} --config {file}")
 
 
 class ArchiveDamagedError(KingbusError):
@@ -225,9 +235,9 @@ def verify(
         Path | None,
         typer.Option("--config", help="Configuration file with the archive's keys, for --from."),
     ] = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Read and verify all archived files. Exits with 1 if a file is missing or damaged."""
     from kingbus.cli.archive.verify import ArchiveInStore, ArchiveOfNode, store_at, verified
@@ -237,20 +247,23 @@ def verify(
     if config is not None:
         found = verified(ArchiveInStore(store_at(source, config)))
     else:
-        with client(admin, token_file) as api:
+        with create_admin_client(admin, token_file) as api:
             found = verified(ArchiveOfNode(api))
     faults = found["faults"]
     if as_json:
         show_json(found)
     else:
         for fault in faults:
-            say(f"{fault['file']}: {fault['problem']}")
+            print_stdout(f"{fault['file']}: {fault['problem']}")
         for gap in found["gaps"]:
-            say(
+            print_stdout(
                 f"{gap['file']}: the transactions of an accepted gap are missing before this "
                 f"binlog file: {gap['missing_before']}"
             )
-        say(f"checked {counted(found['files'], 'file')}, {format_size(found['bytes'])}")
+        print_stdout(
+            f"checked {format_count_with_noun(found['files'], 'file')}, "
+            f"{format_size(found['bytes'])}"
+        )
     if faults:
         count = f"{len(faults)} faults" if len(faults) > 1 else "one fault"
         raise ArchiveDamagedError(

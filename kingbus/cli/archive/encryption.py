@@ -15,13 +15,13 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.chunks import CHUNK_BYTES, COMPRESSION_SUFFIXES
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveError, DamagedError, FormerKeyError
+from kingbus.archive.errors import ArchiveError, DamagedObjectError, FormerKeyError
 from kingbus.archive.pieces import PIECES_KEY_PREFIX
 from kingbus.archive.store import Store
 from kingbus.archive.verify import find_missing_files_and_gaps, index_files_by_name
 from kingbus.cli.archive.verify import store_at
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.config.credentials import read_archive_keys
 from kingbus.durable_files import sync_directory
 
@@ -67,7 +67,7 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
     names += find_backup_list_keys(store)[-1:]
     current, held = store.current_key_id(), store.keys.key_ids if store.keys else []
     if not names and not current:
-        raise ArchiveError(f"{store.shown} has no archived file")
+        raise ArchiveError(f"{store.display_location} has no archived file")
     objects: dict[str, list[str]] = defaultdict(list)
     with ThreadPoolExecutor(PARALLEL_HEADER_READS) as threads:
         for name, found in zip(names, threads.map(store.key_id_of, names), strict=True):
@@ -108,7 +108,7 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     raised.
     """
     catalogue = Catalogue(store)
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     files, objects = index_files_by_name(catalogue.files()), store.names(FILES_KEY_PREFIX)
     contents = {name: (name, _verified_file_chunks(store, file)) for name, file in files.items()}
     for key in objects:
@@ -118,7 +118,7 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
             contents[name] = stored_as, _raw_object_chunks(store, key)
     locked = next(iter(catalogue.locked.values()), None)
     if unknown := [name for name in names if name not in contents]:
-        raise locked or ArchiveError(f"{store.shown} has no file {unknown[0]}")
+        raise locked or ArchiveError(f"{store.display_location} has no file {unknown[0]}")
     faults: list[str] = []
     if not names:
         faults += catalogue.damaged.values()
@@ -130,37 +130,37 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         )
         faults += [f"{each.file}: {each.problem}" for each in chain]
     if not contents and not faults:
-        raise locked or ArchiveError(f"{store.shown} has no archived file")
+        raise locked or ArchiveError(f"{store.display_location} has no archived file")
     lacking = None if names else locked
     for name in dict.fromkeys(names or contents):
         try:
-            say(str(_write_file_atomically(directory, *contents[name])))
-        except DamagedError as error:
+            print_stdout(str(_write_file_atomically(directory, *contents[name])))
+        except DamagedObjectError as error:
             faults.append(str(error))
         except FormerKeyError as error:
-            complain(
+            print_stderr(
                 f"{name} is left out: decrypting the file needs key {error.key_id}, which is not "
                 "in the key file"
             )
             lacking = error
     for fault in faults[1:]:
-        complain(fault)
+        print_stderr(fault)
     if faults:
-        raise DamagedError(f"the archive is damaged: {faults[0]}")
+        raise DamagedObjectError(f"the archive is damaged: {faults[0]}")
     if lacking:
         raise lacking
 
 
 def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
     if store.size(file.key) is None:
-        raise DamagedError(f"{file.key} is missing")
+        raise DamagedObjectError(f"{file.key} is missing")
     checksum = hashlib.sha256()
-    for number in range(len(file.chunks)):
-        chunk = file.chunk(store, number)
+    for number in range(len(file.stored_chunk_sizes)):
+        chunk = file.read_chunk(store, number)
         checksum.update(chunk)
         yield chunk
-    if file.pieces is None and checksum.hexdigest() != file.sha256:
-        raise DamagedError(
+    if file.open_file_pieces is None and checksum.hexdigest() != file.sha256:
+        raise DamagedObjectError(
             f"the SHA-256 of {file.key} differs from the checksum recorded in the archive's "
             "catalogue"
         )
@@ -180,7 +180,7 @@ def _write_file_atomically(directory: Path, name: str, content: Iterator[bytes])
     """Write a temporary file, and rename it to `name` once all content has passed the checks."""
     path = directory / name
     if path.name != name:
-        raise DamagedError(f"{name!r} is not the name of a file")
+        raise DamagedObjectError(f"{name!r} is not the name of a file")
     if os.path.lexists(path):
         raise ArchiveError(f"{path} exists already", hint="name an empty directory with --to")
     try:

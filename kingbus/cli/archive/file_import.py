@@ -16,7 +16,7 @@ from kingbus.admin.api.schema import time_text
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.imports.files import ImportRefusedError, find_files
 from kingbus.archive.imports.sequence import (
-    Selection,
+    ImportOptions,
     describe_import_caveats,
     scan_and_verify_sequence,
     select_files_to_import,
@@ -26,7 +26,7 @@ from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.cli.archive.verify import store_at
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.config.file import load
 from kingbus.cli.storage.restore import PROGRESS_REPORT_SECONDS, with_archive
@@ -39,7 +39,7 @@ from kingbus.servers.server_info import POSITION_MODE
 
 
 def imported(
-    directory: Path, to: str, file: Path | None, selection: Selection, *, uuid: str, purged: str
+    directory: Path, to: str, file: Path | None, selection: ImportOptions, *, uuid: str, purged: str
 ) -> dict[str, Any]:
     """Import a directory's binlog files into an archive, and return a summary.
 
@@ -65,7 +65,7 @@ def imported(
     with _show_file_progress("checking", len(files)) as begin:
         scans = scan_and_verify_sequence(files, selection, begin)
     last = scans[-1]
-    uuid = uuid or found.uuids.get(last.file.path.parent, "")
+    uuid = uuid or found.server_uuids_by_folder.get(last.file.path.parent, "")
     try:
         with _locked_directory(folder), _show_file_progress("writing", len(files)) as begin:
             writer = ImportWriter(store, archive.compression)
@@ -73,22 +73,22 @@ def imported(
     except ConflictError as error:
         raise ImportRefusedError(str(error), hint=OTHER_ARCHIVE_HINT) from error
     except KeyboardInterrupt:
-        complain("interrupted: repeat the command to import the rest")
+        print_stderr("interrupted: repeat the command to import the rest")
         raise
     return {
         "archive": archive.to,
         "files": len(scans),
-        "files_added": done.added,
+        "files_added": done.added_file_count,
         "bytes": sum(scan.size for scan in scans),
-        "first_file": scans[0].row.name,
-        "first_time": time_text(scans[0].row.first_time),
-        "last_file": last.row.name,
+        "first_file": scans[0].file_metadata.name,
+        "first_time": time_text(scans[0].file_metadata.first_time),
+        "last_file": last.file_metadata.name,
         "last_position": last.size,
-        "last_time": time_text(last.row.last_time),
+        "last_time": time_text(last.file_metadata.last_time),
         "executed_gtid_set": str(done.executed),
         "notes": [
             *found.notes,
-            *describe_import_caveats(scans, found.indexed),
+            *describe_import_caveats(scans, found.names_in_index_files),
             *_notes_about_source(done.source),
         ],
     }
@@ -169,6 +169,6 @@ def _show_file_progress(what: str, total: int) -> Iterator[Callable[[str], None]
                 and time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS
             ):
                 reported_at = time.monotonic()
-                complain(f"{what} {name}, file {done} of {total}")
+                print_stderr(f"{what} {name}, file {done} of {total}")
 
         yield begin

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypedDict
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import AcceptedGapData, ArchiveFaultData
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.verify import (
     FileCheck,
-    accepted_gaps,
     find_catalogue_faults,
     index_files_by_name,
+    list_accepted_gaps,
     was_deleted_or_replaced,
 )
 from kingbus.cli.common.errors import UsageError
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 HTTP_NOT_FOUND: Final = 404
 
 
-class ToVerify(NamedTuple):
+class ArchiveListing(NamedTuple):
     """The (name, size) of each file to verify, and the (file, problem) of each fault found without
     reading the files.
     """
@@ -45,7 +45,7 @@ class ToVerify(NamedTuple):
     """
 
 
-class Verification(TypedDict):
+class ArchiveVerificationResult(TypedDict):
     """The result of `kingbus archive verify`, in the form that `--json` prints."""
 
     files: int
@@ -54,12 +54,12 @@ class Verification(TypedDict):
     gaps: list[AcceptedGapData]
 
 
-class Archive(Protocol):
+class VerifiableArchive(Protocol):
     """The interface through which `kingbus archive verify` lists and checks archived binlog files,
     either through a node or directly in the storage. Both methods may raise KingbusError.
     """
 
-    def files(self) -> ToVerify: ...
+    def files(self) -> ArchiveListing: ...
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
         """Verify one file, and return its fault or "". `advance` is called with the size of each
@@ -74,9 +74,9 @@ class ArchiveOfNode:
     def __init__(self, api: "AdminClient") -> None:
         self._api = api
 
-    def files(self) -> ToVerify:
+    def files(self) -> ArchiveListing:
         found = self._api.post_archive_verify()
-        return ToVerify(
+        return ArchiveListing(
             [(file["name"], file["size"]) for file in found["files"]],
             [(fault["file"], fault["problem"]) for fault in found["faults"]],
             [(gap["file"], gap["missing_before"]) for gap in found.get("gaps", ())],
@@ -105,16 +105,16 @@ class ArchiveInStore:
     def __init__(self, store: "Store") -> None:
         self._catalogue = Catalogue(store)
 
-    def files(self) -> ToVerify:
+    def files(self) -> ArchiveListing:
         self._refresh()
-        return ToVerify(
+        return ArchiveListing(
             [(file.row.served_name, file.size) for file in self._catalogue.files()],
             [(fault.file, fault.problem) for fault in find_catalogue_faults(self._catalogue)],
-            accepted_gaps(self._catalogue.files()),
+            list_accepted_gaps(self._catalogue.files()),
         )
 
     def _refresh(self) -> None:
-        self._catalogue.take(self._catalogue.load())
+        self._catalogue.update_cache(self._catalogue.load())
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
         file = index_files_by_name(self._catalogue.files()).get(name)
@@ -123,7 +123,7 @@ class ArchiveInStore:
             try:
                 while not running.is_done:
                     advance(running.read(self._catalogue))
-            except (DamagedError, StoreError) as error:
+            except (DamagedObjectError, StoreError) as error:
                 self._refresh()
                 if was_deleted_or_replaced(self._catalogue, file):
                     file = index_files_by_name(self._catalogue.files()).get(name)
@@ -135,7 +135,7 @@ class ArchiveInStore:
         return ""
 
 
-def verified(archive: Archive) -> Verification:
+def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
     """Verify every file of an archive. Return the number of files and bytes read, the faults and
     the accepted gaps.
     """

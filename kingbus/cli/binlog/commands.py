@@ -13,15 +13,21 @@ from kingbus.cli.binlog.event_rows import decode_rows, show_rows
 from kingbus.cli.binlog.export import export
 from kingbus.cli.binlog.find import find
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_time_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
 from kingbus.cli.common.output import (
-    complain,
-    confirm,
     format_channel_suffix,
-    say,
+    print_stderr,
+    print_stdout,
+    report_change,
     show_json,
     show_table,
 )
@@ -58,12 +64,12 @@ _EVENT_COLUMNS = {
 @binlog_group.command("list")
 def list_files(
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the binlog files that a node holds."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         files = api.get_binlog_files(gtids=as_json, channel=channel)
     has_gaps = any(each.get("missing_before") for each in files)
     columns = _FILE_COLUMNS | ({"missing_before": "MISSING BEFORE"} if has_gaps else {})
@@ -87,9 +93,9 @@ def purge(
         ),
     ] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Purge binlog files on all members, except the files that replicas are reading.
 
@@ -102,15 +108,15 @@ def purge(
     with suppress(UsageError):
         before = before and parse_time_option("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         if _warn_of_cut_off_replicas(api, channel, until) and not yes and is_on_terminal():
             typer.confirm("Purge nevertheless?", abort=True, err=True)
         files = api.post_binlog_purge(until, gtids=as_json, channel=channel)
     if note := kept_note(to, [each["name"] for each in files]):
-        complain(f"kingbus: warning: {note}")
+        print_stderr(f"kingbus: warning: {note}")
     show_json(files) if as_json else show_table(files, _FILE_COLUMNS)
     start = f"now begins with {files[0]['name']}" if files else "has no files"
-    confirm(f"the log{format_channel_suffix(channel)} {start}", as_json=as_json)
+    report_change(f"the log{format_channel_suffix(channel)} {start}", as_json=as_json)
 
 
 def kept_note(to: str, files: Sequence[str]) -> str:
@@ -138,16 +144,16 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
             # Show no warning, because the purge request reports errors itself, and older nodes lack
             # this API route.
             return False
-        complain(f"kingbus: warning: replicas may still need these files: {error}")
+        print_stderr(f"kingbus: warning: replicas may still need these files: {error}")
         return True
     for replica in lost[:LISTED_REPLICAS_MAX]:
         name = " ".join(filter(None, (replica["host"], replica["uuid"])))
-        complain(
+        print_stderr(
             f"kingbus: warning: replica {name}, last seen {replica['last_seen']}, was reading a "
             "purged file: it must be rebuilt if it lacks any of that file's transactions"
         )
     if len(lost) > LISTED_REPLICAS_MAX:
-        complain(
+        print_stderr(
             f"kingbus: warning: and {len(lost) - LISTED_REPLICAS_MAX} more replicas were reading "
             "a file that is being purged"
         )
@@ -173,12 +179,12 @@ def events(
     ] = 100,
     rows: Annotated[bool, typer.Option("--rows", help="Decode the rows of row events.")] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the events of a file, as SHOW BINLOG EVENTS does."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         listed = api.get_binlog_events(file=file, from_=position, limit=limit, channel=channel)
         found: list[dict[str, Any]] = [dict(each) for each in listed]
         if rows and listed:
@@ -187,7 +193,7 @@ def events(
         show_json(found)
     elif rows:
         for event in found:
-            say("  ".join(str(event[field]) for field in _EVENT_COLUMNS).rstrip())
+            print_stdout("  ".join(str(event[field]) for field in _EVENT_COLUMNS).rstrip())
             show_rows(event)
     else:
         show_table(found, _EVENT_COLUMNS)
@@ -197,13 +203,13 @@ def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str,
     """Fetch and decode a file's row events, and add the result to each event under the key
     `rows`.
     """
-    from kingbus.cli.binlog.file_sources import NodeFiles
+    from kingbus.cli.binlog.file_sources import RunningNodeBinlogFiles
 
-    node = NodeFiles(api, channel)
+    node = RunningNodeBinlogFiles(api, channel)
     decode_rows(
         events,
         lambda offset, size: node.read(file, offset, size),
-        gaps=node.gaps(file),
+        gaps=node.fetch_unstored_ranges(file),
     )
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from kingbus.cli.common.output import say
+from kingbus.cli.common.output import print_stdout
 from kingbus.inputs.units import format_size
 from kingbus.mysql.versions import parse_server_version
 
@@ -33,7 +33,7 @@ def decode_rows(
             event["rows"] = [{"error": f"an event of {format_size(size)} is not fetched"}]
             continue
         missing = sum(end - begin for begin, end in gaps if end <= position)
-        event["rows"] = decoder.decode(window.take(position - missing, size))
+        event["rows"] = decoder.decode(window.read_range(position - missing, size))
 
 
 def _detect_checksum_and_flavor(read: BinlogReadFunction) -> tuple[bool, bool]:
@@ -72,7 +72,7 @@ class _BinlogReadBuffer:
         self._start = 0
         self._data = b""
 
-    def take(self, offset: int, size: int) -> bytes:
+    def read_range(self, offset: int, size: int) -> bytes:
         at = offset - self._start
         if at < 0 or at + size > len(self._data):
             self._start, at, self._data = offset, 0, b""
@@ -87,7 +87,7 @@ class _BinlogReadBuffer:
 def show_rows(event: dict[str, Any]) -> None:
     """Print the rows of an event."""
     for line in row_lines(event):
-        say(f"    {line}")
+        print_stdout(f"    {line}")
 
 
 def row_lines(event: dict[str, Any]) -> Iterator[str]:

@@ -8,17 +8,24 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_key_file
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, KeyFile, TokenFile
-from kingbus.cli.common.output import complain, confirm, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    ClusterKeyFileOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.cli.binlog.export_writer import FileSource
+    from kingbus.cli.binlog.export_writer import BinlogExportSource
 
 _EXPORT_RESULT_COLUMNS = {"name": "FILE", "size": "SIZE", "outcome": "OUTCOME", "open": "OPEN"}
 
@@ -40,11 +47,11 @@ def export(
             "--data-dir", help="Read a stopped node's data directory instead of a running node."
         ),
     ] = None,
-    key_file: KeyFile = None,
+    key_file: ClusterKeyFileOption = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Copy binlog files to a directory, byte-identical to the source's. Repeat the command to
     resume or extend an export.
@@ -65,14 +72,14 @@ def export(
                 asdict(each) for each in export_writer.export(source, files, to, progress=progress)
             ]
     show_json(done) if as_json else show_table(done, _EXPORT_RESULT_COLUMNS)
-    confirm(f"exported {counted(len(done), 'file')} to {to}", as_json=as_json)
+    report_change(f"exported {format_count_with_noun(len(done), 'file')} to {to}", as_json=as_json)
     for file in files:
-        if not file.complete:
-            complain(f"kingbus: {file.name} is incomplete and has gaps")
+        if not file.has_all_events:
+            print_stderr(f"kingbus: {file.name} is incomplete and has gaps")
     for file in gaps:
-        complain(
+        print_stderr(
             "kingbus: the transactions of an accepted gap are missing before binlog file "
-            f"{file.name}: {file.missing_before}"
+            f"{file.name}: {file.missing_gtids_before}"
         )
 
 
@@ -94,12 +101,12 @@ def _open_file_source(
     data_dir: Path | None,
     key_file: Path | None,
     channel: str,
-) -> Iterator["FileSource"]:
-    from kingbus.cli.binlog.file_sources import DirectoryFiles, NodeFiles
+) -> Iterator["BinlogExportSource"]:
+    from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles, RunningNodeBinlogFiles
 
     if data_dir is not None:
-        with DirectoryFiles(data_dir, key_file, channel) as directory:
+        with DataDirectoryBinlogFiles(data_dir, key_file, channel) as directory:
             yield directory
     else:
-        with client(admin, token_file) as api:
-            yield NodeFiles(api, channel)
+        with create_admin_client(admin, token_file) as api:
+            yield RunningNodeBinlogFiles(api, channel)

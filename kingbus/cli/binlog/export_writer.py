@@ -36,22 +36,23 @@ class ExportError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportableFile:
-    """A binlog file that can be exported. `size` is the number of stored bytes, and `previous` is
-    the GTID set before the file.
+    """A binlog file that can be exported. `size` is the number of stored bytes, and
+    `previous_gtids` is the GTID set before the file.
 
-    `missing_before` holds the transactions just before the file that the relay never received, and
-    whose loss an operator accepted with `kingbus source accept-gap`. `previous` includes them.
+    `missing_gtids_before` holds the transactions just before the file that the relay never
+    received, and whose loss an operator accepted with `kingbus source accept-gap`. `previous_gtids`
+    includes them.
     """
 
     name: str
     size: int
     closed: bool
-    complete: bool
-    previous: GtidSet
-    missing_before: GtidSet = field(default_factory=GtidSet)
+    has_all_events: bool
+    previous_gtids: GtidSet
+    missing_gtids_before: GtidSet = field(default_factory=GtidSet)
 
 
-class FileSource(Protocol):
+class BinlogExportSource(Protocol):
     """The node or data directory from which files are exported. All methods may raise
     KingbusError.
     """
@@ -60,7 +61,7 @@ class FileSource(Protocol):
         """Return the available binlog files, oldest first."""
         ...
 
-    def executed(self) -> GtidSet:
+    def executed_gtids(self) -> GtidSet:
         """Return the executed GTID set at the end of the last file."""
         ...
 
@@ -83,7 +84,7 @@ class ExportResult:
 
 
 def chosen(
-    source: FileSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
+    source: BinlogExportSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
 ) -> list[ExportableFile]:
     """Return the files from `first` to `last` that contain a transaction of `gtids`; by default,
     all files.
@@ -105,17 +106,17 @@ def chosen(
         return files[begin:end]
     if not files:
         return []
-    ends = [file.previous.subtract(file.missing_before) for file in files[1:]]
-    ends.append(source.executed())
+    ends = [file.previous_gtids.subtract(file.missing_gtids_before) for file in files[1:]]
+    ends.append(source.executed_gtids())
     return [
         file
         for file, after in list(zip(files, ends, strict=True))[begin:end]
-        if after.subtract(file.previous).overlaps(gtids)
+        if after.subtract(file.previous_gtids).overlaps(gtids)
     ]
 
 
 def gaps_among(
-    source: FileSource, files: Sequence[ExportableFile], gtids: GtidSet | None
+    source: BinlogExportSource, files: Sequence[ExportableFile], gtids: GtidSet | None
 ) -> list[ExportableFile]:
     """Return the binlog files before which transactions are missing with an operator's consent
     (`accept-gap`), so that the export can warn about them.
@@ -129,13 +130,13 @@ def gaps_among(
     return [
         file
         for at, file in enumerate(held)
-        if file.missing_before
-        and (at in between or file.missing_before.overlaps(gtids or GtidSet()))
+        if file.missing_gtids_before
+        and (at in between or file.missing_gtids_before.overlaps(gtids or GtidSet()))
     ]
 
 
 def export(
-    source: FileSource,
+    source: BinlogExportSource,
     files: Sequence[ExportableFile],
     directory: Path,
     *,
@@ -162,7 +163,7 @@ class _FileExporter:
 
     def __init__(
         self,
-        source: FileSource,
+        source: BinlogExportSource,
         file: ExportableFile,
         directory: Path,
         progress: Callable[[str, int], object],
@@ -191,7 +192,7 @@ class _FileExporter:
             size=self._file.size,
             outcome=outcome,
             open=not self._file.closed,
-            complete=self._file.complete,
+            complete=self._file.has_all_events,
         )
 
     def _bytes_already_exported(self) -> int:

@@ -11,19 +11,19 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.binlog.export_writer import ExportableFile, ExportError
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.relay.channel_log import ChannelLog
-    from kingbus.relay.relays import Relays
+    from kingbus.relay.relays import RelayStateMachine
     from kingbus.storage.log import LogStore
 
 _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 
 
-class NodeFiles:
+class RunningNodeBinlogFiles:
     """Reads the binlog files of one replication channel through a running node's admin API."""
 
     def __init__(self, api: "AdminClient", channel: str = "") -> None:
@@ -36,14 +36,14 @@ class NodeFiles:
                 name=row["name"],
                 size=row["size"] - sum(end - start for start, end in row["gaps"]),
                 closed=row["closed"],
-                complete=row["complete"],
-                previous=_parse_previous_gtids(row["name"], row["previous_gtids"]),
-                missing_before=GtidSet.parse(row.get("missing_before") or ""),
+                has_all_events=row["complete"],
+                previous_gtids=_parse_previous_gtids(row["name"], row["previous_gtids"]),
+                missing_gtids_before=GtidSet.parse(row.get("missing_before") or ""),
             )
             for row in self._api.get_binlog_files(channel=self._channel)
         ]
 
-    def gaps(self, name: str) -> list[list[int]]:
+    def fetch_unstored_ranges(self, name: str) -> list[list[int]]:
         """Return the [start, end] positions of the parts of a file that the node does not store.
         Raises ExportError.
         """
@@ -52,7 +52,7 @@ class NodeFiles:
                 return row["gaps"]
         raise ExportError(f"the node no longer stores {name}")
 
-    def executed(self) -> GtidSet:
+    def executed_gtids(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)
         return GtidSet.parse(status["executed_gtid_set"])
 
@@ -69,7 +69,7 @@ async def _call_without_thread(function: Callable[[*_Ts], _T], *args: *_Ts) -> _
     return function(*args)
 
 
-class DirectoryFiles:
+class DataDirectoryBinlogFiles:
     """The binlog files in the data directory of a stopped node. Use it as a context manager.
 
     The log is opened as at a node's start: the directory is locked, and unsynced bytes that a crash
@@ -85,10 +85,10 @@ class DirectoryFiles:
         self._relay: ChannelLog
 
     def __enter__(self) -> Self:
-        from kingbus.relay.relays import Relays
+        from kingbus.relay.relays import RelayStateMachine
         from kingbus.storage.directory import DataDirectory
         from kingbus.storage.log import LogStore
-        from kingbus.storage.log_keys import log_keys_of_file
+        from kingbus.storage.log_keys import load_log_keys_from_file
         from kingbus.storage.state_store import StateStore
 
         with ExitStack() as stack:
@@ -113,16 +113,16 @@ class DirectoryFiles:
                 cluster_id=identity.cluster_id,
                 member_id=identity.member_id,
                 former_ids=identity.former_ids,
-                keys=log_keys_of_file(self._path, self._key_file),
+                keys=load_log_keys_from_file(self._path, self._key_file),
             )
             stack.callback(log.close)
-            relays = Relays.load(database=database, log=log, runner=_call_without_thread)
+            relays = RelayStateMachine.load(database=database, log=log, runner=_call_without_thread)
             _apply_committed_entries(relays, log)
             if self._channel and self._channel not in relays.named:
                 raise ExportError(f"no such channel: {self._channel}")
             self._relay = relays.named[self._channel] if self._channel else relays.default
             if _has_unapplied_batch(relays, log, self._relay.state.channel):
-                complain(
+                print_stderr(
                     "kingbus: warning: the log ends in events that this node had not applied when"
                     " it stopped. They may be committed, and are left out: start the cluster to"
                     " get them."
@@ -141,7 +141,7 @@ class DirectoryFiles:
         return self._relay
 
     def files(self) -> list[ExportableFile]:
-        from kingbus.admin.common.views import is_complete
+        from kingbus.admin.common.views import is_binlog_file_complete
         from kingbus.relay.file_content import count_stored_bytes
         from kingbus.state.gaps import missing_before
 
@@ -151,20 +151,20 @@ class DirectoryFiles:
                 name=row.served_name,
                 size=count_stored_bytes(row),
                 closed=row.closed,
-                complete=is_complete(row),
-                previous=GtidSet.decode(state.previous_gtids(row)),
-                missing_before=missing_before(row),
+                has_all_events=is_binlog_file_complete(row),
+                previous_gtids=GtidSet.decode(state.previous_gtids(row)),
+                missing_gtids_before=missing_before(row),
             )
             for row in state.files
         ]
 
-    def executed(self) -> GtidSet:
+    def executed_gtids(self) -> GtidSet:
         return self._relay.state.executed
 
     def read(self, name: str, offset: int, size_max: int) -> bytes:
         from kingbus.relay.file_content import read_chunk
 
-        chunk = _run(lambda: read_chunk(self._relay, name, offset, size_max))
+        chunk = _run_in_trio(lambda: read_chunk(self._relay, name, offset, size_max))
         if chunk is None:
             raise ExportError(f"binlog file {name} does not exist here in the data directory")
         return chunk.data
@@ -176,28 +176,28 @@ that a node's start requires is not needed.
 """
 
 
-def _apply_committed_entries(relays: "Relays", log: "LogStore") -> None:
+def _apply_committed_entries(relays: "RelayStateMachine", log: "LogStore") -> None:
     """Apply the committed Raft log entries that the node had not yet indexed when it was killed, so
     that the export includes their events.
     """
     committed = min(log.initial_state()[0].commit, log.last_index())
     for index in range(relays.applied_index + 1, committed + 1):
-        if not relays.apply_steady(log.read(index, index + 1, 0)[0]):
+        if not relays.try_apply_on_fast_path(log.read(index, index + 1, 0)[0]):
             break
-    relays.flush()
+    relays.flush_deferred_writes()
 
 
-def _has_unapplied_batch(relays: "Relays", log: "LogStore", channel: int) -> bool:
-    from kingbus.state.command import decode_steady
+def _has_unapplied_batch(relays: "RelayStateMachine", log: "LogStore", channel: int) -> bool:
+    from kingbus.state.command import try_decode_event_batch
 
     for index in range(relays.applied_index + 1, log.last_index() + 1):
-        decoded = decode_steady(log.read(index, index + 1, 0)[0].data)
+        decoded = try_decode_event_batch(log.read(index, index + 1, 0)[0].data)
         if decoded is not None and decoded[0].session and decoded[0].channel == channel:
             return True
     return False
 
 
-def _run(read: Callable[[], Awaitable[_T]]) -> _T:
+def _run_in_trio(read: Callable[[], Awaitable[_T]]) -> _T:
     async def reading() -> _T:
         return await read()
 

@@ -8,21 +8,33 @@ import typer
 
 from kingbus.cli.binlog.next_command import suggestion
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_key_file, parse_time_option
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
-    Admin,
+    AdminUrlOption,
     Channel,
-    Json,
-    KeyFile,
+    ClusterKeyFileOption,
+    JsonOutputOption,
     TokenFile,
-    is_chosen,
+    is_explicit_admin_url,
 )
-from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
+from kingbus.cli.common.output import (
+    print_stderr,
+    print_stdout,
+    report_change,
+    show_json,
+    show_table,
+)
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.cli.common.selection import Connection, Since, Table, Until, format_utc_time
+from kingbus.cli.common.selection import (
+    ConnectionIdOption,
+    FromTimeOption,
+    TableFilterOption,
+    ToTimeOption,
+    format_utc_time,
+)
 from kingbus.cli.common.trust import current_https_options
 from kingbus.errors import KingbusError
 
@@ -47,7 +59,7 @@ _TRANSACTION_TABLE_COLUMNS: Final = {
 
 
 def find(
-    table: Table = None,
+    table: TableFilterOption = None,
     kind: Annotated[
         str, typer.Option("--kind", help="The kind of change: ddl, insert, update or delete.")
     ] = "",
@@ -67,14 +79,14 @@ def find(
             "--time", help="Show the last transaction up to this time, and the first one after it."
         ),
     ] = "",
-    since: Since = None,
-    until: Until = None,
-    connection: Connection = None,
+    since: FromTimeOption = None,
+    until: ToTimeOption = None,
+    connection: ConnectionIdOption = None,
     min_rows: Annotated[
         int | None,
         typer.Option(
             "--min-rows",
-            parser=option_values.count,
+            parser=option_values.parse_positive_count,
             help="Find transactions that changed at least this many rows, counting only "
             "--table and --kind if given.",
         ),
@@ -82,7 +94,9 @@ def find(
     limit: Annotated[
         int,
         typer.Option(
-            "--limit", parser=option_values.count, help="Stop after this many transactions."
+            "--limit",
+            parser=option_values.parse_positive_count,
+            help="Stop after this many transactions.",
         ),
     ] = DEFAULT_RESULT_LIMIT,
     data_dir: Annotated[
@@ -91,11 +105,11 @@ def find(
             "--data-dir", help="Search a stopped node's data directory instead of a running node."
         ),
     ] = None,
-    key_file: KeyFile = None,
+    key_file: ClusterKeyFileOption = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Find transactions in the log and the archive by time, GTID, table, connection, statement or
     size.
@@ -122,7 +136,7 @@ def find(
         if data_dir is not None:
             is_cut, warning = _search_directory(data_dir, key_file, channel, given, limit, take)
         else:
-            with client(admin, token_file) as api:
+            with create_admin_client(admin, token_file) as api:
                 last = _search_node(api, channel, given, limit, take)
             is_cut, warning = last["is_cut"], last["warning"]
     if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
@@ -135,15 +149,15 @@ def find(
     else:
         for name, found in times.items():
             if found is not None:
-                say(f"{name} {found.isoformat(sep=' ')} is {format_utc_time(found)}")
+                print_stdout(f"{name} {found.isoformat(sep=' ')} is {format_utc_time(found)}")
         _print_transactions(transactions)
     if warning:
-        complain(f"kingbus: {warning}")
+        print_stderr(f"kingbus: {warning}")
     if is_cut:
-        complain(
+        print_stderr(
             f"kingbus: stopped after {limit}; there may be more transactions, so raise --limit"
         )
-    other = admin if is_chosen(admin) else ""
+    other = admin if is_explicit_admin_url(admin) else ""
     options = {
         "--channel": channel,
         "--admin": other,
@@ -151,7 +165,7 @@ def find(
         **current_https_options(),
     }
     if data_dir is None and (advice := suggestion(transactions, options)):
-        confirm(advice, as_json=as_json)
+        report_change(advice, as_json=as_json)
 
 
 def _search_node(
@@ -165,10 +179,10 @@ def _search_node(
     UsageError for invalid options.
     """
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.procedures.mistakes.finding import search
+    from kingbus.procedures.mistakes.finding import search_binlog
 
     try:
-        return search(api, channel, given, take, limit=limit)
+        return search_binlog(api, channel, given, take, limit=limit)
     except AdminApiError as error:
         if error.status == 400:
             raise UsageError(str(error), hint=error.hint) from error
@@ -188,9 +202,9 @@ def _search_directory(
     """
     import trio
 
-    from kingbus.cli.binlog.file_sources import DirectoryFiles
-    from kingbus.search.limits import joined
-    from kingbus.search.question import SearchOptionError, SearchRequest, answer
+    from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
+    from kingbus.search.limits import join_search_warnings
+    from kingbus.search.question import SearchOptionError, SearchRequest, run_search_request
 
     async def take_all(lines: Sequence[Mapping[str, Any]]) -> None:
         for line in lines:
@@ -201,19 +215,22 @@ def _search_directory(
     except SearchOptionError as error:
         raise UsageError(str(error), hint=error.hint) from error
 
-    async def search(log: "ReadableBinlog") -> tuple[bool, str]:
-        answered = await answer(log, question, take_all)
+    async def search_binlog(log: "ReadableBinlog") -> tuple[bool, str]:
+        answered = await run_search_request(log, question, take_all)
         stopped = "only what this node received before it stopped was searched, not the archive"
-        warnings = [stopped if answered.is_empty else "", joined(answered.limits)]
+        warnings = [
+            stopped if answered.is_empty else "",
+            join_search_warnings(answered.search_warnings),
+        ]
         return answered.is_cut, "; ".join(filter(None, warnings))
 
-    with DirectoryFiles(data_dir, key_file, channel) as directory:
-        return trio.run(search, directory.log)
+    with DataDirectoryBinlogFiles(data_dir, key_file, channel) as directory:
+        return trio.run(search_binlog, directory.log)
 
 
 def _print_transactions(transactions: list[dict[str, Any]]) -> None:
     if not transactions:
-        complain("kingbus: nothing found")
+        print_stderr("kingbus: nothing found")
         return
     columns = (
         {"side": "SIDE", **_TRANSACTION_TABLE_COLUMNS}

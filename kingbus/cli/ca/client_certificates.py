@@ -10,10 +10,15 @@ from typing import Annotated, Literal
 import typer
 
 from kingbus.api_types import ClientCertificateData, IssueCertificate, RevokeCertificate
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import create_private_file, parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import confirm, say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
 _ISSUED_TABLE_COLUMNS = {"name": "NAME", "expires": "EXPIRES", "outdated": "OUTDATED"}
 _REVOKED_TABLE_COLUMNS = {"name": "NAME", "revoked": "REVOKED"}
@@ -29,9 +34,9 @@ def issue(
     ttl: Annotated[
         str, typer.Option("--ttl", metavar="DURATION", help="How long the certificate is valid.")
     ] = "365d",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Issue a client certificate, for accounts that require one or instead of a password."""
     from cryptography.hazmat.primitives import serialization
@@ -51,7 +56,7 @@ def issue(
     opened = create_private_file(to)
     with os.fdopen(opened, "w") as file:
         try:
-            with client(admin, token_file) as api:
+            with create_admin_client(admin, token_file) as api:
                 issued = api.post_authority_certificates(body)
             file.write(issued["certificate"] + private.decode())
         except BaseException:
@@ -60,16 +65,18 @@ def issue(
     if as_json:
         show_json(issued)
     else:
-        say(f"{to}: certificate and key of /CN={name}, valid until {issued['expires']}")
+        print_stdout(f"{to}: certificate and key of /CN={name}, valid until {issued['expires']}")
 
 
 def issued(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the clients with valid certificates. Certificates marked as outdated become invalid at
     the next rotation.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_certificates(
             api.get_authority_certificates(), "expires", _ISSUED_TABLE_COLUMNS, as_json=as_json
         )
@@ -86,23 +93,25 @@ def revoke(
         bool,
         typer.Option("--force", help="Revoke even if no certificate is known to have this name."),
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Refuse all client certificates issued for a name until now, and end their connections."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         body: RevokeCertificate = {"name": name, "force": True} if force else {"name": name}
         found = api.delete_authority_certificates(body)
     _print_certificates(found, "revoked", _REVOKED_TABLE_COLUMNS, as_json=as_json)
-    confirm(f"revoked the certificates of /CN={name}", as_json=as_json)
+    report_change(f"revoked the certificates of /CN={name}", as_json=as_json)
 
 
 def revoked(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the revoked client certificates."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_certificates(
             api.get_authority_certificates(), "revoked", _REVOKED_TABLE_COLUMNS, as_json=as_json
         )

@@ -7,9 +7,14 @@ import typer
 
 from kingbus.api_types import AuthorityData
 from kingbus.cli.ca import client_certificates
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import say, show_json
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.config.file import key_file_of, load
 from kingbus.cli.key import ForceRotationOption, warn_of_clients
 
@@ -28,21 +33,21 @@ _LocalNodeConfigOption = Annotated[
 @ca_group.command()
 def show(
     config: _LocalNodeConfigOption = None,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Print the authority's certificate (PEM) and fingerprint, for --ca and other clients."""
     if config is None:
-        with client(admin, token_file) as api:
+        with create_admin_client(admin, token_file) as api:
             found = api.get_authority()
     else:
         found = _authority_of_local_node(config)
     if as_json:
         show_json(found)
         return
-    say(f"# SHA-256 of the authority's public key: {found['fingerprint']}")
-    say(*found["certificate"].rstrip().splitlines())
+    print_stdout(f"# SHA-256 of the authority's public key: {found['fingerprint']}")
+    print_stdout(*found["certificate"].rstrip().splitlines())
 
 
 def _authority_of_local_node(file: Path) -> AuthorityData:
@@ -51,30 +56,33 @@ def _authority_of_local_node(file: Path) -> AuthorityData:
     """
     from kingbus.security.authority_note import read_ca_generation_file
     from kingbus.security.secrets import ClusterSecret
-    from kingbus.storage.layout import AUTHORITY_FILE
+    from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE
 
     config = load(file)
     trust = read_ca_generation_file(
-        config.data_dir / AUTHORITY_FILE, ClusterSecret.load(key_file_of(config))
+        config.data_dir / CERTIFICATE_AUTHORITY_FILE, ClusterSecret.load(key_file_of(config))
     )
-    return {"fingerprint": trust.authority.fingerprint, "certificate": trust.accepted()}
+    return {
+        "fingerprint": trust.authority.fingerprint,
+        "certificate": trust.accepted_authorities_pem(),
+    }
 
 
 @ca_group.command("rotate")
 def rotate_authority(
     force: ForceRotationOption = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Issue new certificates for the members, and stop accepting their earlier certificates."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         changed = api.post_cluster_ca_rotate({"force": True} if force else None)
         warn_of_clients(changed.get("clients"))
     if as_json:
         show_json(changed)
     else:
-        say(
+        print_stdout(
             "the members' certificates were rotated: certificates of generation "
             f"{changed['generation']} are valid from now on"
         )

@@ -12,12 +12,17 @@ import typer
 
 from kingbus.api_types import HashData, NodeStatusData, StateHashData
 from kingbus.cli.cluster.upgrade_check import upgrade_check
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import say, show_json
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
-from kingbus.procedures.progress import Update
+from kingbus.procedures.progress import ProgressBarUpdate
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -48,13 +53,13 @@ class NodesDifferError(KingbusError):
     )
 
 
-class NotComparedError(KingbusError):
+class ComparisonIncompleteError(KingbusError):
     """`kingbus cluster scrub` could not compare all nodes, for example because a node did not
     answer.
     """
 
 
-class IndexGoneError(NotComparedError):
+class RaftIndexUnavailableError(ComparisonIncompleteError):
     """A node has purged the requested Raft log entries, or has already applied entries beyond the
     requested index.
     """
@@ -70,7 +75,9 @@ class Node:
 
 @cluster_group.command()
 def scrub(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Compare the logs and the relay state of all nodes, and show differences."""
     with ExitStack() as stack:
@@ -81,32 +88,32 @@ def scrub(
         show_json(found)
     else:
         for file in found["files"]:
-            say(f"{file['name']}: {file['result']}")
-        say(f"relay state: {found['state']}")
+            print_stdout(f"{file['name']}: {file['result']}")
+        print_stdout(f"relay state: {found['state']}")
     if found["differ"]:
         raise NodesDifferError("; ".join(found["differ"]))
 
 
 def _connect_to_all_nodes(stack: ExitStack, admin: str, token_file: Path | None) -> list[Node]:
-    members = stack.enter_context(client(admin, token_file)).get_cluster()
+    members = stack.enter_context(create_admin_client(admin, token_file)).get_cluster()
     nodes: dict[str, Node] = {}
     for member in members:
         if not member["adminURLs"]:
-            raise NotComparedError(f"{member['name']} has not announced its admin URL")
+            raise ComparisonIncompleteError(f"{member['name']} has not announced its admin URL")
         url = member["adminURLs"][0]
         if url in nodes:
-            raise NotComparedError(
+            raise ComparisonIncompleteError(
                 f"{nodes[url].name} and {member['name']} have the same admin URL: {url}",
                 hint="give each node an admin-url at which it can be reached from here",
             )
-        api = stack.enter_context(client(url, token_file, via=admin))
+        api = stack.enter_context(create_admin_client(url, token_file, via=admin))
         nodes[url] = Node(name=member["name"], api=api)
     return list(nodes.values())
 
 
 class _AllNodes:
-    """Sends each request to all nodes in parallel, and raises NotComparedError if any node does not
-    answer.
+    """Sends each request to all nodes in parallel, and raises ComparisonIncompleteError if any node
+    does not answer.
     """
 
     def __init__(self, nodes: Sequence[Node], pool: ThreadPoolExecutor) -> None:
@@ -121,14 +128,14 @@ class _AllNodes:
                 answers[name] = future.result()
             except KingbusError as error:
                 gone = getattr(error, "status", 0) == _HTTP_GONE
-                kind = IndexGoneError if gone else NotComparedError
+                kind = RaftIndexUnavailableError if gone else ComparisonIncompleteError
                 raise kind(f"{name}: {error}", hint=error.hint) from error
         return answers
 
     def fetch_statuses(self) -> dict[str, NodeStatusData]:
         return self._ask_each(lambda api: api.get_status())
 
-    def hashes(self, begin: int, end: int) -> dict[str, HashData]:
+    def fetch_log_hashes(self, begin: int, end: int) -> dict[str, HashData]:
         return self._ask_each(lambda api: api.get_storage_hash(from_index=begin, through_index=end))
 
     def fetch_state_hashes(self, index: int) -> dict[str, StateHashData]:
@@ -175,7 +182,7 @@ def _split_index_range_by_file(
 
 
 def _compare_log_range(
-    all_nodes: _AllNodes, begin: int, end: int, update: Update
+    all_nodes: _AllNodes, begin: int, end: int, update: ProgressBarUpdate
 ) -> tuple[int, list[str]]:
     """Compare the nodes' log entries from `begin` to `end`, skipping entries that a node has purged
     in the meantime.
@@ -186,8 +193,8 @@ def _compare_log_range(
     at = begin
     while at <= end:
         try:
-            answers = all_nodes.hashes(at, end)
-        except IndexGoneError:
+            answers = all_nodes.fetch_log_hashes(at, end)
+        except RaftIndexUnavailableError:
             first = _first_common_index(all_nodes)
             if first <= at:
                 raise
@@ -236,13 +243,13 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
         index = max(view["applied_index"] for view in all_nodes.fetch_statuses().values()) + lead
         try:
             found = all_nodes.fetch_state_hashes(index)
-        except NotComparedError as error:
+        except ComparisonIncompleteError as error:
             # If a node had already applied entries beyond the chosen Raft index, choose an index
             # further ahead next time. If the nodes never reached the index, the write load has
             # ended, so compare at the current index.
             lead = (
                 min(2 * lead + 1, COMPARED_INDEX_LEAD_MAX)
-                if isinstance(error, IndexGoneError)
+                if isinstance(error, RaftIndexUnavailableError)
                 else 0
             )
             continue
@@ -252,7 +259,7 @@ def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
             for name in _find_differing_nodes(hashes)
         ]
         return ("; ".join(wrong) or f"equal at index {index}"), wrong
-    raise NotComparedError(
+    raise ComparisonIncompleteError(
         "the nodes' states could not be compared at the same Raft index: try again under less "
         "write load"
     )

@@ -11,9 +11,14 @@ import typer
 from kingbus import __version__
 from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
 from kingbus.api_types import ClusterMemberData, MemberStatusData
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
-from kingbus.cli.common.output import say, show_json, show_table
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.source_effects import find_refused_login_problem
@@ -35,25 +40,27 @@ _STOP_ORDER_BY_ROLE = {"learner": 0, "voter": 1, "leader": 2}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
-    """The observed state of a member. `applied` is its applied index, or None if it does not
+class MemberUpgradeState:
+    """The observed state of a member. `applied_index` is its applied index, or None if it does not
     answer.
 
-    `is_late` means that the member takes too long to catch up.
+    `is_lagging` means that the member takes too long to catch up.
     """
 
     name: str
     role: str
     version: str | None
     log_version: int | None
-    applied: int | None
-    is_late: bool = False
+    applied_index: int | None
+    is_lagging: bool = False
     behind_bytes: int | None = None
     behind_seconds: int | None = None
 
 
 def upgrade_check(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show which members can be stopped now, one at a time, without stopping the cluster.
 
@@ -62,7 +69,7 @@ def upgrade_check(
     from kingbus.node.lag import CAUGHT_UP_LAG_SECONDS
 
     members, warnings = _fetch_member_states(admin, token_file)
-    if len({each.applied for each in members} - {None}) > 1:
+    if len({each.applied_index for each in members} - {None}) > 1:
         # The members' applied Raft indexes differ. Sample again after a pause to find the members
         # that really lag, because older kingbus versions do not report their lag in seconds.
         time.sleep(CAUGHT_UP_LAG_SECONDS)
@@ -76,27 +83,29 @@ def upgrade_check(
     if as_json:
         show_json({"ready": ready, "program": __version__, "members": rows, "warnings": warnings})
     else:
-        say(verdict_of(rows))
-        say("")
+        print_stdout(verdict_of(rows))
+        print_stdout("")
         show_table(
             [row | {"lacks": _format_lag(row), "stop_now": _stop_now_text(row)} for row in rows],
             _UPGRADE_TABLE_COLUMNS,
         )
         if note := note_of(members):
-            say("", note)
+            print_stdout("", note)
         for warning in warnings:
-            say("", f"Warning: {warning}")
+            print_stdout("", f"Warning: {warning}")
     if not ready:
         raise typer.Exit(1)
 
 
-def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[Member], list[str]]:
+def _fetch_member_states(
+    admin: str, token_file: "Path | None"
+) -> tuple[list[MemberUpgradeState], list[str]]:
     """Return the members' states and any warnings about the upgrade.
 
     The data comes from the node at `admin`. A member whose applied index that node does not report
     is asked directly.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         known = api.get_cluster()
         statuses: dict[str, MemberStatusData] = {}
         # Ignore a failure, because a node of version 0.1.0 lacks this API route.
@@ -110,14 +119,14 @@ def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[Me
             applied = _fetch_applied_index(member, token_file, via=admin)
         role = "learner" if member["isLearner"] else "voter"
         found.append(
-            Member(
+            MemberUpgradeState(
                 name=member["name"],
                 role="leader" if member["isLeader"] else role,
                 # Prefer the kingbus version that the member reports itself. After an upgrade, the
                 # version in the replicated member list is updated only a moment later.
                 version=(status.get("version") if status else None) or member["version"],
                 log_version=status.get("log_version") if status else None,
-                applied=applied,
+                applied_index=applied,
                 behind_bytes=status.get("behind_bytes") if status else None,
                 behind_seconds=status.get("behind_seconds") if status else None,
             )
@@ -129,7 +138,7 @@ def _find_source_login_refusal(admin: str, token_file: "Path | None") -> tuple[s
     """Return the reason and the advice if a new leader could not log in to a source that the
     current leader is connected to; otherwise None.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         channels = [""]
         # Ignore a failure, because a node of version 0.1.0 lacks this API route.
         with suppress(KingbusError):
@@ -151,14 +160,14 @@ def _mixed_auth_warnings(
     """Return a warning if some members will require credentials after the upgrade while others will
     not; otherwise an empty list.
     """
-    from kingbus.state.authentication import AUTHENTICATION_VERSION
+    from kingbus.state.authentication import MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
 
     problems = [each for status in statuses.values() for each in iter_member_problems(status)]
     if of_members := [each["text"] for each in problems if each["code"] == "auth-mixed"]:
         return of_members[:1]
     reported = {key: status.get("log_version") for key, status in statuses.items()}
     versions = [reported.get(each["Id"]) or 0 for each in known]
-    if len(known) < 2 or min(versions) >= AUTHENTICATION_VERSION:
+    if len(known) < 2 or min(versions) >= MIN_VERSION_FOR_AUTH_ANNOUNCEMENT:
         return []
     # These members are too old to report that only some of them require authentication, so test
     # each member's URLs directly.
@@ -177,32 +186,38 @@ def _fetch_applied_index(
 ) -> int | None:
     """Ask a member directly for its applied index; return None if it cannot be reached."""
     for url in member["adminURLs"][:1]:
-        with suppress(KingbusError), client(url, token_file, via=via) as api:
+        with suppress(KingbusError), create_admin_client(url, token_file, via=via) as api:
             status = api.get_status()
             return status["applied_index"] if status["id"] == member["Id"] else None
     return None
 
 
-def compared(before: Sequence[Member], now: Sequence[Member]) -> list[Member]:
+def compared(
+    before: Sequence[MemberUpgradeState], now: Sequence[MemberUpgradeState]
+) -> list[MemberUpgradeState]:
     """Compare two samples of the cluster members, and mark as late each member that has still not
     reached the highest Raft index of the first sample.
     """
-    newest = max((each.applied or 0 for each in before), default=0)
+    newest = max((each.applied_index or 0 for each in before), default=0)
     return [
-        replace(each, is_late=each.applied is not None and each.applied < newest) for each in now
+        replace(each, is_lagging=each.applied_index is not None and each.applied_index < newest)
+        for each in now
     ]
 
 
-def rows_of(members: Sequence[Member], *, can_reconnect: bool = True) -> list[dict[str, Any]]:
+def rows_of(
+    members: Sequence[MemberUpgradeState], *, can_reconnect: bool = True
+) -> list[dict[str, Any]]:
     """Build one table row per member, in the order in which to stop them, each with the reason if
     the member cannot be stopped now.
     """
-    newest = max((each.applied or 0 for each in members), default=0)
+    newest = max((each.applied_index or 0 for each in members), default=0)
     behind = {
-        each.name: newest - each.applied if each.applied is not None else None for each in members
+        each.name: newest - each.applied_index if each.applied_index is not None else None
+        for each in members
     }
     voters = [each.name for each in members if each.role != "learner"]
-    lagging = {each.name for each in members if each.is_late}
+    lagging = {each.name for each in members if each.is_lagging}
     needed = len(voters) // 2 + 1
     has_leader = any(each.role == "leader" for each in members)
     rows = []
@@ -266,7 +281,7 @@ def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
     return "No member can be stopped now without stopping the cluster"
 
 
-def note_of(members: Sequence[Member]) -> str:
+def note_of(members: Sequence[MemberUpgradeState]) -> str:
     """Explain what it means for a rolling upgrade that the cluster members support different
     versions of the Raft log format. Return "" if all members support the same version.
     """

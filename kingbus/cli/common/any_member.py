@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from kingbus.api_types import ClusterMemberData
 from kingbus.cli.common.cluster_identity import identify_announcing_cluster
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.output import print_stderr
 from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 MEMBER_REQUEST_SECONDS_MAX = 3.0
 
 
-class AnyMember:
+class ClusterConnection:
     """A connection to the cluster that can switch members. `api` is the current member's client,
     and the alternatives come from its member list.
     """
@@ -29,11 +29,11 @@ class AnyMember:
         self._stack = stack
         self._admin = admin
         self._token_file = token_file
-        self.api: AdminClient = stack.enter_context(client(admin, token_file))
+        self.api: AdminClient = stack.enter_context(create_admin_client(admin, token_file))
         self._members = self.api.get_cluster()
         self._announcer = identify_announcing_cluster(self.api, self._members)
 
-    def change(self) -> bool:
+    def switch_member(self) -> bool:
         """Switch to a member that answers, preferably one that has caught up. Return False if no
         member answers.
         """
@@ -45,14 +45,14 @@ class AnyMember:
         url = current[0] if current else found[0][0]
         if url != before:
             self.api = self._stack.enter_context(self._client(url))
-            complain(
+            print_stderr(
                 f"kingbus: switching to another cluster member: going on with {url} instead of "
                 f"{before}"
             )
-            self.refresh()
+            self.refresh_member_list()
         return True
 
-    def refresh(self) -> None:
+    def refresh_member_list(self) -> None:
         """Fetch the list of cluster members again, because a long-running command such as `kingbus
         source guard` outlives membership changes.
         """
@@ -60,7 +60,9 @@ class AnyMember:
             self._members = self.api.get_cluster(seconds=MEMBER_REQUEST_SECONDS_MAX)
 
     def _client(self, url: str) -> "AdminClient":
-        return client(url, self._token_file, via=self._admin, announcer=self._announcer)
+        return create_admin_client(
+            url, self._token_file, via=self._admin, announcer=self._announcer
+        )
 
     def _probe_member(self, member: ClusterMemberData) -> tuple[str, bool] | None:
         """Return a member's URL and whether the member has caught up with a leader; None if the
@@ -80,15 +82,15 @@ class AnyMember:
         return None
 
 
-class LazyMember:
-    """An `AnyMember` that reads credentials and connects only when it is first used."""
+class LazyClusterConnection:
+    """An `ClusterConnection` that reads credentials and connects only when it is first used."""
 
     def __init__(self, stack: ExitStack, admin: str, token_file: Path | None) -> None:
-        self._member = cache(lambda: AnyMember(stack, admin, token_file))
+        self._member = cache(lambda: ClusterConnection(stack, admin, token_file))
 
     @property
     def api(self) -> "AdminClient":
         return self._member().api
 
-    def change(self) -> bool:
-        return self._member().change()
+    def switch_member(self) -> bool:
+        return self._member().switch_member()

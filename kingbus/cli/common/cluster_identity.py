@@ -59,22 +59,24 @@ def fetch_cluster_identity(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Announcer:
+class ExpectedCluster:
     """The cluster from whose member list an admin URL was taken. The node at that URL must prove
     that it belongs to this cluster.
 
-    `all_report` says whether every member reports a cluster identity. It is False while a member
-    runs version 0.1.0, which reports none but must stay reachable for its upgrade.
+    `all_members_report_identity` says whether every member reports a cluster identity. It is False
+    while a member runs version 0.1.0, which reports none but must stay reachable for its upgrade.
     """
 
     identity: ClusterIdentity
-    all_report: bool
+    all_members_report_identity: bool
 
 
 def identify_announcing_cluster(
     api: "AdminClient", members: "Sequence[ClusterMemberData]"
-) -> Announcer:
+) -> ExpectedCluster:
     """Describe the cluster of the node that returned this member list. Raises AdminApiError."""
     versions = [each.get("version") or "" for each in members]
     has_oldest = any(each.startswith("0.1.") for each in versions)
-    return Announcer(identity=fetch_cluster_identity(api), all_report=not has_oldest)
+    return ExpectedCluster(
+        identity=fetch_cluster_identity(api), all_members_report_identity=not has_oldest
+    )

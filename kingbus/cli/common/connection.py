@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import Announcer, identify_announcing_cluster
+from kingbus.cli.common.cluster_identity import ExpectedCluster, identify_announcing_cluster
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AnyUrl
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, StoredLoginUrl
 from kingbus.cli.common.trust import build_admin_tls_settings, has_ca_option
 from kingbus.inputs.values import quote_unless_password
 from kingbus.texts import quote_shell_word
@@ -23,13 +23,13 @@ _DEFAULT_URL_HINT = (
 )
 
 
-def client(
+def create_admin_client(
     admin: str,
     token_file: Path | None,
     *,
     hint: str = "",
     via: str = "",
-    announcer: Announcer | None = None,
+    announcer: ExpectedCluster | None = None,
     key_files: Sequence[Path] = (),
     is_public: bool = False,
     asks_others: bool = True,
@@ -55,8 +55,12 @@ def client(
         )
     token = read_token_option(token_file)
     known = logins.load() if not is_public else logins.Logins()
-    login = known.of(via or admin, counts_authority=not has_ca_option())
-    others = login.others(admin) if login is not None and isinstance(admin, AnyUrl) else ()
+    login = known.find_by_url(via or admin, counts_authority=not has_ca_option())
+    others = (
+        login.fallback_urls(admin)
+        if login is not None and isinstance(admin, StoredLoginUrl)
+        else ()
+    )
     if others and not hint:
         choices = " or ".join(f"--admin {quote_shell_word(each)}" for each in others)
         hint = f"this command is about that one node: start it, or name another with {choices}"
@@ -90,7 +94,7 @@ def client(
         return MemberClient(
             admin,
             login=logins.Login(urls=(via,), identity=announcer.identity),
-            is_announced=announcer.all_report,
+            is_announced=announcer.all_members_report_identity,
             is_proved_by_tls=is_own,
             **options,
         )
@@ -111,12 +115,12 @@ def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login)
     """Return whether the command's admin URL or token comes from the login that `kingbus login`
     stored. Only then must the node be verified as a member of that login's cluster.
     """
-    return isinstance(admin, AnyUrl) or (token_file is None and bool(login.token))
+    return isinstance(admin, StoredLoginUrl) or (token_file is None and bool(login.token))
 
 
-def _identify_cluster_at(admin: str, token_file: Path | None) -> Announcer:
+def _identify_cluster_at(admin: str, token_file: Path | None) -> ExpectedCluster:
     """Identify the cluster that commands for this admin URL reach. Raises AdminApiError."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         return identify_announcing_cluster(api, api.get_cluster())
 
 

@@ -7,9 +7,9 @@ Fields that do not apply are left out; `--json` prints every field. Older nodes 
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kingbus.health.status_rows import readiness
+from kingbus.health.status_rows import describe_failover_readiness
 from kingbus.health.summary import format_duration_rounded_down
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 ApiStatusData = Mapping[str, Any]
 
@@ -48,7 +48,9 @@ def source_fields(source: ApiStatusData) -> dict[str, object]:
         "User": source.get("mysql_user"),
         "Encrypted": describe_source_encryption(source) if address else None,
         "Semi-sync": _describe_semi_sync(source) if address else None,
-        "Automatic failover": readiness(source["failover"]) if source.get("failover") else None,
+        "Automatic failover": describe_failover_readiness(source["failover"])
+        if source.get("failover")
+        else None,
         "Last promotion": promotion and f"{promotion['candidate']}: {promotion['state']}",
         "Acknowledged up to": _format_file_position(
             source, "acknowledged_file", "acknowledged_position"
@@ -99,8 +101,8 @@ def archive_fields(archive: ApiStatusData) -> dict[str, object]:
         "This node writes to it": archive["archiving"],
         "This node serves from it": archive["serving"],
         "Files": archive["files"],
-        "Waiting to be archived": counted(archive["files_behind"], "file"),
-        "Missing": counted(missing, "file") if missing else None,
+        "Waiting to be archived": format_count_with_noun(archive["files_behind"], "file"),
+        "Missing": format_count_with_noun(missing, "file") if missing else None,
         "Backup after the gap": archive.get("backup_after_gap"),
         "Damaged": archive.get("damaged"),
         "Not read completely": archive.get("unreadable"),

@@ -43,13 +43,13 @@ class Login:
     identity: ClusterIdentity = field(default_factory=ClusterIdentity)
 
     @classmethod
-    def of(cls, data: dict[str, Any]) -> Self:
+    def from_json(cls, data: dict[str, Any]) -> Self:
         """Build a login from its stored JSON object. Raises TypeError or KeyError if the object is
         invalid.
         """
         return cls(**{**data, "urls": tuple(map(str, data["urls"]))})
 
-    def others(self, url: str) -> tuple[str, ...]:
+    def fallback_urls(self, url: str) -> tuple[str, ...]:
         """Return the URLs of the members that can be used instead of the member at `url`.
 
         They must have the same scheme, so that credentials stay encrypted. Loopback URLs are
@@ -85,7 +85,7 @@ class Logins:
 
     all: tuple[Login, ...] = ()
 
-    def of(self, url: str, *, counts_authority: bool = True) -> Login | None:
+    def find_by_url(self, url: str, *, counts_authority: bool = True) -> Login | None:
         """Return the stored login for an admin URL; None if there is none.
 
         A member that joined after the login is not among the stored URLs. The latest login is used
@@ -123,7 +123,7 @@ class Logins:
         return replace(self, all=tuple(each for each in self.all if url not in each.urls))
 
 
-def path() -> Path:
+def logins_file_path() -> Path:
     """Return the path of the logins file."""
     if named := os.environ.get(LOGINS_PATH_ENV_VARIABLE):
         return Path(named)
@@ -135,7 +135,7 @@ def load() -> Logins:
     """Read the logins file; a missing file means no logins. Raises UsageError if the file is
     invalid or readable by other users.
     """
-    file = path()
+    file = logins_file_path()
     try:
         status = file.stat()
         text = file.read_text(encoding="utf-8")
@@ -151,7 +151,7 @@ def load() -> Logins:
         )
     try:
         data = json.loads(text)
-        found = [Login.of(each) for each in data["logins"]]
+        found = [Login.from_json(each) for each in data["logins"]]
         known = data.get("identities", {})
         return Logins(
             all=tuple(
@@ -172,7 +172,9 @@ def update_stored_login(before: Login, after: Login) -> None:
     with suppress(UsageError):
         known = load().all
         if before in known:
-            store(Logins(all=tuple(after if each == before else each for each in known)))
+            write_logins_file(
+                Logins(all=tuple(after if each == before else each for each in known))
+            )
 
 
 def add_member_url_to_login(via: str, url: str) -> None:
@@ -185,9 +187,9 @@ def add_member_url_to_login(via: str, url: str) -> None:
                 update_stored_login(login, replace(login, urls=(*login.urls, url)))
 
 
-def store(logins: Logins) -> Path:
+def write_logins_file(logins: Logins) -> Path:
     """Write the logins file atomically with mode 0600, and return its path. Raises UsageError."""
-    file = path()
+    file = logins_file_path()
     temporary = file.with_name(f"{file.name}.{os.getpid()}")
     entries = [asdict(each) for each in logins.all]
     # Identities are stored under a separate key, because earlier versions refuse a login with an

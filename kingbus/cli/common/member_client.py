@@ -15,7 +15,7 @@ from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
@@ -167,7 +167,7 @@ class MemberClient(AdminClient):
                     was_sent=False,
                 )
         if self.url != before:
-            complain(f"kingbus: {failures[0]}; going on with {self.url}")
+            print_stderr(f"kingbus: {failures[0]}; going on with {self.url}")
         self._is_greeted = True
 
     def _verify_node(self, seconds: float) -> bool:

@@ -10,7 +10,7 @@ import typer
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.inputs.units import parse_duration, parse_seconds
-from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, has_password
+from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.inputs.values import parse_integer
 from kingbus.texts import is_valid_utf8
 
@@ -33,10 +33,10 @@ def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object]
     return number
 
 
-count = _adapt_parser_for_typer(partial(parse_integer, least=1))
+parse_positive_count = _adapt_parser_for_typer(partial(parse_integer, least=1))
 integer = _adapt_parser_for_typer(parse_integer)
 uint32 = _adapt_parser_for_typer(partial(parse_integer, least=0, most=0xFFFFFFFF))
-connection = _adapt_parser_for_typer(partial(parse_integer, least=1, most=0xFFFFFFFF))
+parse_connection_id = _adapt_parser_for_typer(partial(parse_integer, least=1, most=0xFFFFFFFF))
 seconds = _adapt_parser_for_typer(parse_seconds)
 
 
@@ -61,7 +61,7 @@ def reject_password_in_user_name(option: str, name: str, given: str | None) -> N
     """Raise UsageError if a user name has the form NAME:PASSWORD. `given` is the password that was
     supplied separately.
     """
-    if has_password(name, given):
+    if name_contains_password(name, given):
         raise UsageError(f"{option} {PASSWORD_IN_NAME_MESSAGE}")
 
 

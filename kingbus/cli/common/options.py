@@ -14,7 +14,7 @@ ADMIN_URL_ENV_VARIABLE = "KINGBUS_ADMIN"
 TOKEN_FILE_ENV_VARIABLE = "KINGBUS_TOKEN_FILE"
 
 
-class AnyUrl(str):
+class StoredLoginUrl(str):
     """An admin URL taken from the stored login instead of --admin, so that another member of that
     login may be used in its place.
     """
@@ -22,11 +22,11 @@ class AnyUrl(str):
     __slots__ = ()
 
 
-def is_chosen(admin: str) -> bool:
+def is_explicit_admin_url(admin: str) -> bool:
     """Return whether the user chose this admin URL explicitly, so that a suggested command must
     repeat it as --admin.
     """
-    return admin != DEFAULT_ADMIN_URL and not isinstance(admin, AnyUrl)
+    return admin != DEFAULT_ADMIN_URL and not isinstance(admin, StoredLoginUrl)
 
 
 def _default_to_login_url(
@@ -39,7 +39,7 @@ def _default_to_login_url(
     if source is None or source.name != "DEFAULT":
         return value
     latest = logins.load().all[:1]
-    return AnyUrl(latest[0].urls[0]) if latest else value
+    return StoredLoginUrl(latest[0].urls[0]) if latest else value
 
 
 def _default_url_if_login_readable(
@@ -55,7 +55,7 @@ def _default_url_if_login_readable(
 _admin = partial(
     typer.Option, "--admin", envvar=ADMIN_URL_ENV_VARIABLE, help="Admin URL of any node."
 )
-Admin = Annotated[str, _admin(callback=_default_to_login_url)]
+AdminUrlOption = Annotated[str, _admin(callback=_default_to_login_url)]
 LazyAdminUrlOption = Annotated[str, _admin(callback=_default_url_if_login_readable)]
 """The --admin option for a command that also works without the relay. An unreadable logins file
 fails only when the relay is used.
@@ -70,7 +70,7 @@ TokenFile = Annotated[
         help="File with the admin API's bearer token.",
     ),
 ]
-KeyFile = Annotated[
+ClusterKeyFileOption = Annotated[
     Path | None,
     typer.Option(
         "--cluster-key-file",
@@ -81,7 +81,7 @@ KeyFile = Annotated[
 Channel = Annotated[
     str, typer.Option("--channel", help="Name of a channel (default: the default channel).")
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the API's data as JSON.")]
+JsonOutputOption = Annotated[bool, typer.Option("--json", help="Print the API's data as JSON.")]
 PasswordFile = Annotated[
     Path | None, typer.Option("--password-file", help="File whose first line is the password.")
 ]

@@ -7,25 +7,25 @@ from collections.abc import Mapping, Sequence
 from kingbus.texts import escape_to_one_line
 
 
-def say(*lines: str) -> None:
+def print_stdout(*lines: str) -> None:
     """Print lines to stdout. A line break within a line is escaped, because it may come from an
     untrusted name.
     """
     sys.stdout.write("".join(f"{escape_to_one_line(line)}\n" for line in lines))
 
 
-def complain(text: str) -> None:
+def print_stderr(text: str) -> None:
     """Print a message to stderr as one line."""
     sys.stderr.write(escape_to_one_line(text.replace("\n", " ")) + "\n")
 
 
-def confirm(text: str, *, as_json: bool = False) -> None:
+def report_change(text: str, *, as_json: bool = False) -> None:
     """Report a command's change on stderr, for commands whose stdout carries a table or a secret.
     Print nothing with --json.
     """
     if not as_json:
         sys.stdout.flush()
-        complain(text)
+        print_stderr(text)
 
 
 def format_channel_suffix(channel: str) -> str:
@@ -73,11 +73,13 @@ def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str]) ->
     ]
     widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]
     for line in lines:
-        say("  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip())
+        print_stdout(
+            "  ".join(text.ljust(width) for text, width in zip(line, widths, strict=True)).rstrip()
+        )
 
 
 def show_fields(fields: Mapping[str, object]) -> None:
     """Print one name and its value per line, with the values aligned."""
     width = max((len(key) for key in fields), default=0)
     for key, value in fields.items():
-        say(f"{key.ljust(width)}  {format_table_cell(value)}")
+        print_stdout(f"{key.ljust(width)}  {format_table_cell(value)}")

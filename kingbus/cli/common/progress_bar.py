@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from kingbus.procedures.progress import Update
+from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.texts import escape_to_one_line
 
 
 @contextmanager
 def progress_bar(
     description: str = "", *, total: float | None = None, counts_bytes: bool = True
-) -> Iterator[Update]:
+) -> Iterator[ProgressBarUpdate]:
     """Show a progress bar on stderr if that is a terminal, and yield the function that updates it.
     The total can be set later.
     """

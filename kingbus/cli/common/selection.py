@@ -11,15 +11,15 @@ import typer
 
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
-from kingbus.procedures.mistakes.summary import Summary
-from kingbus.texts import and_more_suffix, counted, escape_to_one_line
+from kingbus.procedures.mistakes.summary import SelectionSummary
+from kingbus.texts import and_more_suffix, escape_to_one_line, format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
 
 _LISTED_NAMES_MAX: Final = 10
 
-Table = Annotated[
+TableFilterOption = Annotated[
     str | None,
     typer.Option(
         "--table",
@@ -27,18 +27,18 @@ Table = Annotated[
         "'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'.",
     ),
 ]
-Since = Annotated[
+FromTimeOption = Annotated[
     str | None, typer.Option("--from", help="Select transactions committed at this time or later.")
 ]
-Until = Annotated[
+ToTimeOption = Annotated[
     str | None, typer.Option("--to", help="Select transactions committed at this time or earlier.")
 ]
-Connection = Annotated[
+ConnectionIdOption = Annotated[
     int | None,
     typer.Option(
         "--connection",
         metavar="ID",
-        parser=option_values.connection,
+        parser=option_values.parse_connection_id,
         help="Select transactions made by this connection to the source, as CONNECTION_ID() "
         "shows it.",
     ),
@@ -104,7 +104,7 @@ def parse_gtid_arguments(texts: Sequence[str], option: str) -> "GtidSet":
     return found
 
 
-def format_selection_summary(summary: Summary) -> Iterator[str]:
+def format_selection_summary(summary: SelectionSummary) -> Iterator[str]:
     """Yield the lines that summarize the selected transactions; no lines if none was selected."""
     if not summary.transactions:
         return
@@ -116,7 +116,7 @@ def format_selection_summary(summary: Summary) -> Iterator[str]:
     tables = [f"{escape_to_one_line(table)} ({count:,})" for table, count in summary.tables.items()]
     rows = [f"{count:,} {kind.removesuffix('e')}ed" for kind, count in summary.rows.items()]
     if summary.uncounted:
-        rows.append(f"unknown in {counted(summary.uncounted, 'transaction')}")
+        rows.append(f"unknown in {format_count_with_noun(summary.uncounted, 'transaction')}")
     times = " to ".join(dict.fromkeys(each or "unknown" for each in (summary.first, summary.last)))
     fields: Mapping[str, str] = {
         "committed": times,
@@ -124,7 +124,7 @@ def format_selection_summary(summary: Summary) -> Iterator[str]:
         "tables": _join_first_names(tables, len(tables)),
         "rows": ", ".join(rows),
     }
-    yield f"Selected: {counted(summary.transactions, 'transaction')}"
+    yield f"Selected: {format_count_with_noun(summary.transactions, 'transaction')}"
     yield from (f"  {name:<11}  {text or 'none'}" for name, text in fields.items())
 
 

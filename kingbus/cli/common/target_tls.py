@@ -29,16 +29,16 @@ class _TargetTlsOptions:
     target_tls_ca: str | Path | None = None
 
 
-_given = _TargetTlsOptions()
-_option = make_recording_option(_given)
-_template = typer.Typer(add_completion=False)
+_current_tls_options = _TargetTlsOptions()
+_recording_option = make_recording_option(_current_tls_options)
+_option_template_app = typer.Typer(add_completion=False)
 
 
-@_template.command()
+@_option_template_app.command()
 def _options(
     target_tls: Annotated[
         str | None,
-        _option(
+        _recording_option(
             "--target-tls",
             envvar="KINGBUS_TARGET_TLS",
             metavar="MODE",
@@ -48,7 +48,7 @@ def _options(
     ] = None,
     target_tls_ca: Annotated[
         Path | None,
-        _option(
+        _recording_option(
             "--target-tls-ca",
             envvar="KINGBUS_TARGET_TLS_CA",
             help="PEM file with the CA of the database servers' certificates. It implies "
@@ -61,8 +61,8 @@ def _options(
 
 def add_target_tls_options(command: Any) -> Any:
     """Add the options to every subcommand that takes --target-password-file."""
-    template = typer.main.get_command(_template)
-    options = [each for each in template.params if hasattr(_given, each.name or "")]
+    template = typer.main.get_command(_option_template_app)
+    options = [each for each in template.params if hasattr(_current_tls_options, each.name or "")]
     for each in all_commands(command):
         if any("--target-password-file" in p.opts for p in each.params):
             each.params.extend(options)
@@ -76,10 +76,10 @@ def build_login_policy() -> "LoginPolicy":
     from kingbus.inputs.values import parse_choice
     from kingbus.servers.login_policy import LoginPolicy
 
-    ca = Path(_given.target_tls_ca) if _given.target_tls_ca else None
+    ca = Path(_current_tls_options.target_tls_ca) if _current_tls_options.target_tls_ca else None
     default = "preferred" if ca is None else "verify-ca"
     try:
-        mode = parse_choice(_given.target_tls or default, _TARGET_TLS_MODES)
+        mode = parse_choice(_current_tls_options.target_tls or default, _TARGET_TLS_MODES)
     except ValueError as error:
         raise UsageError(f"--target-tls {error}") from None
     if ca is None and mode == "verify-ca":
@@ -91,4 +91,4 @@ def build_login_policy() -> "LoginPolicy":
         if not mode.startswith("verify"):
             raise UsageError(f"--target-tls {mode} would not use --target-tls-ca")
         read_ca_certificates(ca, "--target-tls-ca")
-    return LoginPolicy(tls_mode=mode, ca=ca)
+    return LoginPolicy(tls_mode=mode, ca_file=ca)

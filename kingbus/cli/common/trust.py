@@ -42,16 +42,16 @@ def make_recording_option(record: object) -> Callable[..., Any]:
     return partial(typer.Option, callback=store, expose_value=False, readable=False)
 
 
-_given = _HttpsOptions()
-_option = make_recording_option(_given)
-_template = typer.Typer(add_completion=False)
+_current_https_values = _HttpsOptions()
+_recording_option = make_recording_option(_current_https_values)
+_option_template_app = typer.Typer(add_completion=False)
 
 
-@_template.command()
+@_option_template_app.command()
 def _options(
     ca: Annotated[
         Path | None,
-        _option(
+        _recording_option(
             "--ca",
             envvar="KINGBUS_CA",
             help="PEM file with the CA certificate that verifies an https admin URL.",
@@ -59,36 +59,44 @@ def _options(
     ] = None,
     cert: Annotated[
         Path | None,
-        _option("--cert", envvar="KINGBUS_CERT", help="Client certificate, if the node needs one."),
+        _recording_option(
+            "--cert", envvar="KINGBUS_CERT", help="Client certificate, if the node needs one."
+        ),
     ] = None,
     key: Annotated[
         Path | None,
-        _option(
+        _recording_option(
             "--key", envvar="KINGBUS_KEY", help="The key of --cert (default: in the same file)."
         ),
     ] = None,
 ) -> None:
-    """Declare the options for `add_options` to copy. This command is never called."""
+    """Declare the options for `add_https_options` to copy. This command is never called."""
 
 
 def current_https_options() -> dict[str, Path | None]:
     """Return the running command's --ca, --cert and --key, so that a suggested command can repeat
     them.
     """
-    return {"--ca": _given.ca, "--cert": _given.cert, "--key": _given.key}
+    return {
+        "--ca": _current_https_values.ca,
+        "--cert": _current_https_values.cert,
+        "--key": _current_https_values.key,
+    }
 
 
 def reset_https_options() -> None:
     """Reset --ca, --cert and --key after a command has ended, because its process may run another
     command.
     """
-    _given.ca = _given.cert = _given.key = None
+    _current_https_values.ca = _current_https_values.cert = _current_https_values.key = None
 
 
-def add_options(command: Any) -> Any:
+def add_https_options(command: Any) -> Any:
     """Add --ca, --cert and --key to every subcommand that takes a token file."""
     own = {"ca", "cert", "key"}
-    options = [each for each in typer.main.get_command(_template).params if each.name in own]
+    options = [
+        each for each in typer.main.get_command(_option_template_app).params if each.name in own
+    ]
     for each in all_commands(command):
         if any(parameter.name == "token_file" for parameter in each.params):
             each.params.extend(options)
@@ -104,7 +112,7 @@ def all_commands(command: Any) -> Iterator[Any]:
 
 def has_ca_option() -> bool:
     """Return whether the running command was given a CA with --ca."""
-    return _given.ca is not None
+    return _current_https_values.ca is not None
 
 
 def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
@@ -120,9 +128,9 @@ def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = 
     if not certificate and login is not None:
         certificate, key = login.certificate, login.key
     tls = ClientTls(certificate=certificate, key=Secret(key))
-    if _given.ca is not None:
-        text = read_ca_certificates(_given.ca)
-        return replace(tls, authorities=text, origin=str(_given.ca))
+    if _current_https_values.ca is not None:
+        text = read_ca_certificates(_current_https_values.ca)
+        return replace(tls, authorities=text, origin=str(_current_https_values.ca))
     if login is not None and login.authorities:
         origin = "the authority that `kingbus login` stored"
         return replace(tls, authorities=login.authorities, origin=origin)
@@ -137,7 +145,7 @@ def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = 
             # may list the next key first, so trust all its keys. The key file in a node's data
             # directory lists the current key first; its former keys may have leaked, so do not
             # trust them.
-            others = secret.others if file.name != KEY_FILE else ()
+            others = secret.decrypt_only_keys if file.name != KEY_FILE else ()
             text = "".join(all_generations_pem(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)
@@ -152,7 +160,7 @@ def read_ca_certificates(file: Path, option: str = "--ca") -> str:
 
     try:
         found = read_authorities(file)
-        if problem := found.outdated(datetime.now(UTC)):
+        if problem := found.validity_problem(datetime.now(UTC)):
             raise CertificateError("ca", problem)
     except CertificateError as error:
         raise UsageError(f"{option}: {error}") from None
@@ -165,13 +173,15 @@ def _read_client_certificate() -> tuple[str, str]:
     """
     from kingbus.security.certificate_files import CertificateError, read_certificate_and_key
 
-    if _given.cert is None:
-        if _given.key is not None:
+    if _current_https_values.cert is None:
+        if _current_https_values.key is not None:
             raise UsageError("--key: --cert is needed, too")
         return "", ""
     try:
-        pair = read_certificate_and_key(_given.cert, _given.key or _given.cert)
-        if problem := pair.outdated(datetime.now(UTC)):
+        pair = read_certificate_and_key(
+            _current_https_values.cert, _current_https_values.key or _current_https_values.cert
+        )
+        if problem := pair.validity_problem(datetime.now(UTC)):
             raise CertificateError("cert", problem)
     except CertificateError as error:
         raise UsageError(f"--cert: {error}") from None

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 
 START_LISTENER_COMMAND: Final = (
     "`kingbus server start --admin ITS_ADMIN_URL --addr HOST:PORT --user USER`"
@@ -29,5 +29,5 @@ def print_remaining_steps(steps: Iterable[str]) -> None:
     sys.stdout.flush()
     for number, step in enumerate(steps, start=1):
         if number == 1:
-            complain("Left to do:")
-        complain(f"  {number}. {step}")
+            print_stderr("Left to do:")
+        print_stderr(f"  {number}. {step}")

@@ -72,10 +72,10 @@ def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator
 
     from kingbus.archive.errors import ArchiveKeyError, StoreError
     from kingbus.daemon.startup.archive import open_store
-    from kingbus.daemon.startup.options import Options
+    from kingbus.daemon.startup.options import NodeOptions
 
     def check() -> None:
-        open_store(Options(config=config, credentials=credentials)).check_keys()
+        open_store(NodeOptions(config=config, credentials=credentials)).check_keys()
 
     async def check_in_time() -> None:
         with trio.move_on_after(ARCHIVE_CHECK_SECONDS_MAX):

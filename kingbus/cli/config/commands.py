@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.connection import client
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, TokenFile
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFile
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.config.file import load
 
 config_group = typer.Typer(
@@ -20,15 +20,15 @@ config_group = typer.Typer(
 
 
 @config_group.command()
-def reload(admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None) -> None:
+def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None) -> None:
     """Make a running node read its password files again, as SIGHUP does."""
-    with client(admin, token_file, asks_others=False) as api:
+    with create_admin_client(admin, token_file, asks_others=False) as api:
         left = api.post_config_reload()
     for each in left:
-        complain(f"kingbus: {each}")
+        print_stderr(f"kingbus: {each}")
     if left:
         raise typer.Exit(1)
-    say(f"the node at {api.url} has read its files again")
+    print_stdout(f"the node at {api.url} has read its files again")
 
 
 @config_group.command("check")
@@ -51,11 +51,11 @@ def check(
     credentials, _ = read_credentials(found, os.environ)
     doubts = (
         found.warnings(),
-        found.retired(),
+        found.obsolete_setting_warnings(),
         credentials.warnings(),
         surroundings(found, joins=join),
         archive_key_doubts(found, credentials),
     )
     for warning in chain(*doubts):
-        complain(f"{file}: warning: {warning}")
-    say(f"{file}: no problems")
+        print_stderr(f"{file}: warning: {warning}")
+    print_stdout(f"{file}: no problems")

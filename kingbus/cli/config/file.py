@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.errors import ConfigError
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.config import Config
@@ -25,9 +25,11 @@ def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config"
         return config.load(path, joins=joins, check=check)
     except ConfigError as error:
         for problem in error.problems:
-            complain(str(problem) if problem.key == str(path) else f"{path}: {problem}")
+            print_stderr(str(problem) if problem.key == str(path) else f"{path}: {problem}")
         count = len(error.problems)
-        raise UsageError(f"{path}: {counted(count, 'problem')} in the configuration") from None
+        raise UsageError(
+            f"{path}: {format_count_with_noun(count, 'problem')} in the configuration"
+        ) from None
 
 
 def key_file_of(config: "Config") -> Path:

@@ -4,11 +4,17 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, PasswordFile, TokenFile
-from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    JsonOutputOption,
+    PasswordFile,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.cli.source.logins import TargetPasswordFile, account_of
 from kingbus.cli.status import fetch_report, findings_of, verdict_as_json
 from kingbus.health.checks.failed_requests import build_node_silent_finding
@@ -22,7 +28,7 @@ from kingbus.health.checks.finding import (
     worst_finding_level,
 )
 from kingbus.health.checks.source_logins import check_refused_source_logins, format_user_name
-from kingbus.health.report import Report, attached_replicas
+from kingbus.health.report import ClusterHealthReport, attached_replicas
 from kingbus.health.status_rows import replica_names
 from kingbus.health.verdict import DOWN, Verdict, derive_cluster_verdict
 
@@ -30,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from kingbus.procedures.readiness.runner import Readiness
+    from kingbus.procedures.readiness.runner import ChannelReadiness
     from kingbus.security.secrets import Secret
 
 _REPLICA_HINT: Final = "with --replica-user NAME, doctor also checks what they have applied"
@@ -64,9 +70,9 @@ def doctor(
             "whatever address a replica has registered.",
         ),
     ] = False,
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Find problems in the whole cluster and print each with its cause and solution, the worst
     first.
@@ -112,7 +118,7 @@ def doctor(
             not_asked.append({"subject": "replicas", "reason": _REPLICA_HINT})
         verdict = derive_cluster_verdict(report["cluster"], findings)
     status = worst_finding_level(findings)
-    sites: list[Readiness] = []
+    sites: list[ChannelReadiness] = []
     if account is not None:
         # Import the readiness checks only here, so that `kingbus doctor` without --as starts
         # quickly.
@@ -131,15 +137,15 @@ def doctor(
         if findings or status == OK:
             _print_findings(findings, is_alone=is_alone)
         else:
-            say(
+            print_stdout(
                 "WARNING the cluster has no problem now, but the database servers are not ready "
                 "for every feature listed below"
             )
         for site in sites:
-            say("")
+            print_stdout("")
             show_readiness(site)
         for skipped in not_asked:
-            complain(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
+            print_stderr(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
     if code := EXIT_CODES[status]:
         raise typer.Exit(code)
 
@@ -170,7 +176,7 @@ def _check_forwarding_accounts(
     from kingbus.admin.api.client import AdminApiError
 
     try:
-        with client(admin, token_file) as api:
+        with create_admin_client(admin, token_file) as api:
             logins = api.get_users_source_logins()
     except AdminApiError as error:
         # An older node lacks this API route, so there is nothing to check.
@@ -185,23 +191,23 @@ def _check_forwarding_accounts(
 
 
 def _check_replica_statuses(
-    report: Report, user: str, secret: "Secret", *, is_trusted: bool
+    report: ClusterHealthReport, user: str, secret: "Secret", *, is_trusted: bool
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """Query each attached replica's own status. Return the findings, and a list of the replicas
     that did not answer.
     """
     from kingbus.cli.doctor.replica_servers import ask_all
-    from kingbus.health.checks.appliers import applying, select_channels_from_relay
+    from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
 
     findings: list[Finding] = []
     not_asked = []
     names = replica_names(report)
     for replica, answer in ask_all(attached_replicas(report), user, secret, is_trusted=is_trusted):
-        name = f"replica {names.of(replica)}"
+        name = f"replica {names.name_of_replica(replica)}"
         if isinstance(answer, str):
             not_asked.append({"subject": name, "reason": answer})
         else:
-            findings += applying(name, select_channels_from_relay(answer, report))
+            findings += check_replica_appliers(name, select_channels_from_relay(answer, report))
     return findings, not_asked
 
 
@@ -218,9 +224,11 @@ def _finding_to_json(finding: Finding) -> dict[str, str | None]:
 
 def _print_findings(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
     if not findings:
-        say("OK nothing found" + ("; a single member has no redundancy" if is_alone else ""))
+        print_stdout(
+            "OK nothing found" + ("; a single member has no redundancy" if is_alone else "")
+        )
     for finding in group_findings(findings):
-        say(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
+        print_stdout(f"{finding.severity.upper()} {finding.subject}: {finding.problem}")
         if finding.cause:
-            say(f"  cause: {finding.cause}")
-        say(f"  to do: {finding.advice}")
+            print_stdout(f"  cause: {finding.cause}")
+        print_stdout(f"  to do: {finding.advice}")

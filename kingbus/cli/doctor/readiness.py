@@ -8,31 +8,33 @@ from pathlib import Path
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.any_member import LazyMember
-from kingbus.cli.common.output import say
-from kingbus.health.report import Report
+from kingbus.cli.common.any_member import LazyClusterConnection
+from kingbus.cli.common.output import print_stdout
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.procedures.readiness.runner import (
-    Readiness,
+    ChannelReadiness,
     ServerReadiness,
     check_channel,
     describe_uncheckable_channel,
     report_crash_evidence,
 )
-from kingbus.procedures.readiness.shortfalls import Shortfall, Step
-from kingbus.servers.server import Account
+from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
+from kingbus.servers.server import OperatorAccount
 from kingbus.state.instances import ROLE_SOURCE
 from kingbus.texts import add_channel_option
 
 _READINESS_STEP_TITLES: Final = {
-    Step.RELAY: "1. a relay",
-    Step.SEMI_SYNC: "2. semi-sync",
-    Step.FAILOVER: "3. automatic failover",
-    Step.UNDO: "undo",
+    CheckedFeature.RELAY: "1. a relay",
+    CheckedFeature.SEMI_SYNC: "2. semi-sync",
+    CheckedFeature.FAILOVER: "3. automatic failover",
+    CheckedFeature.UNDO: "undo",
 }
 
 
-def examine_restarts(report: Report, admin: str, token_file: Path | None, account: Account) -> bool:
+def examine_restarts(
+    report: ClusterHealthReport, admin: str, token_file: Path | None, account: OperatorAccount
+) -> bool:
     """Check each database server that has restarted and was not checked since, and return whether
     there was any.
 
@@ -46,15 +48,20 @@ def examine_restarts(report: Report, admin: str, token_file: Path | None, accoun
         if row.get("is_unexamined")
     ]
     with ExitStack() as stack:
-        member = LazyMember(stack, admin, token_file)
+        member = LazyClusterConnection(stack, admin, token_file)
         for channel, address in restarted:
             report_crash_evidence(member, channel, account, address)
     return bool(restarted)
 
 
 def ask_readiness(
-    report: Report | None, admin: str, token_file: Path | None, account: Account, *, outage: str
-) -> list[Readiness]:
+    report: ClusterHealthReport | None,
+    admin: str,
+    token_file: Path | None,
+    account: OperatorAccount,
+    *,
+    outage: str,
+) -> list[ChannelReadiness]:
     """Check whether each channel's database servers are set up for relaying, semi-sync, automatic
     failover and undo. `report` is None if the node has not answered.
     """
@@ -66,7 +73,7 @@ def ask_readiness(
         ]
     found = []
     with ExitStack() as stack:
-        member = LazyMember(stack, admin, token_file)
+        member = LazyClusterConnection(stack, admin, token_file)
         for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
             try:
                 found.append(check_channel(member, name, account, outage=outage))
@@ -79,11 +86,11 @@ def ask_readiness(
     return found
 
 
-def readiness_as_json(site: Readiness) -> dict[str, Any]:
-    def listed(shortfalls: Sequence[Shortfall]) -> list[dict[str, Any]]:
+def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:
+    def listed(shortfalls: Sequence[UnmetRequirement]) -> list[dict[str, Any]]:
         return [
             {
-                "step": each.step.value,
+                "step": each.feature.value,
                 "is_advice": each.is_advice,
                 "problem": each.text,
                 "action": add_channel_option(each.action, site.channel) or None,
@@ -95,43 +102,45 @@ def readiness_as_json(site: Readiness) -> dict[str, Any]:
         "channel": site.channel,
         "steps": [
             {
-                "step": each.step.value,
+                "step": each.feature.value,
                 "ready": each.is_ready,
                 "detail": add_channel_option(each.detail, site.channel),
             }
-            for each in site.steps
+            for each in site.feature_verdicts
         ],
-        "shortfalls": listed(site.shortfalls),
+        "shortfalls": listed(site.unmet_requirements),
         "servers": [
             {
                 "address": each.address,
                 "role": each.role,
                 "version": each.version or None,
-                "shortfalls": listed(each.shortfalls),
+                "shortfalls": listed(each.unmet_requirements),
                 "my_cnf": list(each.remedies.my_cnf),
                 "statements": list(each.remedies.statements),
-                "restart_for": list(each.remedies.restart_for),
-                "on_command_line": list(each.remedies.on_command_line),
+                "restart_for": list(each.remedies.options_needing_restart),
+                "on_command_line": list(each.remedies.options_on_command_line),
             }
             for each in site.servers
         ],
     }
 
 
-def show_readiness(site: Readiness) -> None:
-    say(*(add_channel_option(line, site.channel) for line in _format_readiness_lines(site)))
+def show_readiness(site: ChannelReadiness) -> None:
+    print_stdout(
+        *(add_channel_option(line, site.channel) for line in _format_readiness_lines(site))
+    )
 
 
-def _format_readiness_lines(site: Readiness) -> Iterator[str]:
+def _format_readiness_lines(site: ChannelReadiness) -> Iterator[str]:
     yield f"READINESS of channel {site.channel}" if site.channel else "READINESS"
     width = max(map(len, _READINESS_STEP_TITLES.values()))
-    for each in site.steps:
+    for each in site.feature_verdicts:
         word = "ready" if each.is_ready else "NOT READY"
         yield (
-            f"{_READINESS_STEP_TITLES[each.step]:<{width}}  "
+            f"{_READINESS_STEP_TITLES[each.feature]:<{width}}  "
             f"{word}{each.detail and ': '}{each.detail}"
         )
-    if actionable := [each for each in site.shortfalls if each.action]:
+    if actionable := [each for each in site.unmet_requirements if each.action]:
         yield from ("", "the relay", *_format_unmet_requirements(actionable))
     for server in site.servers:
         yield from ("", *_format_server_readiness(server))
@@ -140,8 +149,8 @@ def _format_readiness_lines(site: Readiness) -> Iterator[str]:
 def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
     role = "candidate" if server.is_candidate else server.role
     title = f"{server.address} ({', '.join(filter(None, (role, server.version)))})"
-    yield title if server.shortfalls else f"{title} lacks nothing"
-    yield from _format_unmet_requirements(server.shortfalls)
+    yield title if server.unmet_requirements else f"{title} lacks nothing"
+    yield from _format_unmet_requirements(server.unmet_requirements)
     remedies = server.remedies
     if remedies.statements:
         yield "  Run there (on this server) as an administrator, in one session:"
@@ -152,14 +161,14 @@ def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
             "options:"
         )
         yield from (f"    {line}" for line in ("[mysqld]", *remedies.my_cnf))
-    if remedies.on_command_line:
-        names = ", ".join(remedies.on_command_line)
+    if remedies.options_on_command_line:
+        names = ", ".join(remedies.options_on_command_line)
         yield (
             "  Remove these options from the server's command line, which overrides my.cnf: "
             f"{names}"
         )
-    if remedies.restart_for:
-        yield f"  Then restart the server, to apply {', '.join(remedies.restart_for)}."
+    if remedies.options_needing_restart:
+        yield f"  Then restart the server, to apply {', '.join(remedies.options_needing_restart)}."
         if server.role == ROLE_SOURCE:
             yield (
                 "  If a guard runs, suspend automatic failover before the restart: kingbus "
@@ -167,8 +176,10 @@ def _format_server_readiness(server: ServerReadiness) -> Iterator[str]:
             )
 
 
-def _format_unmet_requirements(shortfalls: Sequence[Shortfall]) -> Iterator[str]:
-    for each in sorted(shortfalls, key=lambda each: (each.is_advice, list(Step).index(each.step))):
-        yield f"  {'advice for' if each.is_advice else 'BLOCKS'} {each.step}: {each.text}"
+def _format_unmet_requirements(shortfalls: Sequence[UnmetRequirement]) -> Iterator[str]:
+    for each in sorted(
+        shortfalls, key=lambda each: (each.is_advice, list(CheckedFeature).index(each.feature))
+    ):
+        yield f"  {'advice for' if each.is_advice else 'BLOCKS'} {each.feature}: {each.text}"
         if each.action:
             yield f"    to do: {each.action}"

@@ -25,7 +25,7 @@ from kingbus.servers.wire.clear_login import PasswordWithheldError
 LOGIN_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
 PARALLEL_REPLICA_QUERIES: Final = 16
-NEEDS: Final = SEE_REPLICATION
+REQUIRED_PRIVILEGES: Final = SEE_REPLICATION
 
 
 def ask_all(
@@ -69,5 +69,5 @@ def _read_replica_status(client: Client) -> list[ReplicaStatus]:
         return client.replica_status()
     except ServerRefusedError as error:
         if error.is_access_denied:
-            client.require(NEEDS)
+            client.require_privileges(REQUIRED_PRIVILEGES)
         raise

@@ -12,23 +12,29 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_fields, show_json
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
-    BACKFILL_FILE_MESSAGE,
-    After,
-    Before,
+    BACKFILL_KEYS_FILE_MESSAGE,
+    EndAfterGtidOption,
+    EndBeforeGtidOption,
+    EndTimeOption,
     OmittedTransactions,
-    Only,
+    OnlyTablesOption,
     TargetPassword,
     TargetUrl,
-    Until,
-    Without,
     WithoutConnectionOption,
     WithoutFromOption,
+    WithoutGtidsOption,
     WithoutTableOption,
     WithoutToOption,
     chosen_end,
@@ -39,15 +45,15 @@ from kingbus.cli.recover.options import (
 from kingbus.cli.recover.undo import undo
 from kingbus.errors import KingbusError
 from kingbus.inputs.values import quote_unless_password
-from kingbus.texts import instance_seed_command
+from kingbus.texts import format_instance_seed_command
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.backup import BackupState
-    from kingbus.procedures.recovery.runner import Recovery
-    from kingbus.procedures.recovery.target import Target
+    from kingbus.procedures.recovery.backup import BackupContents
+    from kingbus.procedures.recovery.runner import PointInTimeRecovery
+    from kingbus.procedures.recovery.target import RestoredServer
 
 recover_group = typer.Typer(
     name="recover",
@@ -61,11 +67,11 @@ BackupGtidsOption = Annotated[
         "--backup-gtids", help="The GTID set that the backup contains; '' for an empty server."
     ),
 ]
-Backup = Annotated[
+BackupPathOption = Annotated[
     Path | None,
     typer.Option("--backup", help="The backup itself (directory, dump or its info file)."),
 ]
-Listener = Annotated[
+RelayListenerOption = Annotated[
     list[str] | None,
     typer.Option(
         "--listener",
@@ -110,27 +116,27 @@ LISTED_DEPENDENTS_MAX = 100_000
 @recover_group.command()
 def plan(
     backup_gtids: BackupGtidsOption = None,
-    backup: Backup = None,
+    backup: BackupPathOption = None,
     target: TargetUrl = "",
     target_password_file: TargetPassword = None,
-    before: Before = "",
-    after: After = "",
-    until: Until = "",
-    without: Without = None,
+    before: EndBeforeGtidOption = "",
+    after: EndAfterGtidOption = "",
+    until: EndTimeOption = "",
+    without: WithoutGtidsOption = None,
     without_from: WithoutFromOption = None,
     without_to: WithoutToOption = None,
     without_table: WithoutTableOption = None,
     without_connection: WithoutConnectionOption = None,
-    only: Only = None,
+    only: OnlyTablesOption = None,
     list_dependent: ListDependentOption = False,
     accept_dependent: AcceptDependentOption = False,
     discard_gtids: DiscardGtidsOption = None,
-    listener: Listener = None,
+    listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show whether a backup can be rolled forward to a chosen point, and what has to be applied.
 
@@ -146,7 +152,7 @@ def plan(
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.mistakes.history import RelayLogClient
     from kingbus.procedures.recovery import checks
-    from kingbus.procedures.recovery.migrations import Migrations, read_migrations
+    from kingbus.procedures.recovery.migrations import MigrationFindings, read_migrations
     from kingbus.procedures.recovery.planning import (
         PLAN_REQUEST_SECONDS_MAX,
         check_start_gtids,
@@ -189,11 +195,11 @@ def plan(
     if addresses:
         body["listener"] = str(addresses[0])
     with (
-        client(admin, token_file) as api,
+        create_admin_client(admin, token_file) as api,
         opened_target(target, target_password_file) if target else nullcontext() as restored,
     ):
         end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
-        left_out = omitted.found(api, channel, end)
+        left_out = omitted.find_gtids_to_omit(api, channel, end)
         body["without"] = encode_gtids_for_request(left_out)
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
@@ -222,7 +228,9 @@ def plan(
         found = plan_with(body)
         start, holes = GtidSet.parse(found["from"]), GtidSet()
         if status is not None and restored is not None:
-            is_harmless = restored.has_only_emptied(checks.locally_written_gtids(status), status)
+            is_harmless = restored.gtids_only_emptied_memory_tables(
+                checks.locally_written_gtids(status), status
+            )
             checks.check_server_against_sources(
                 status, found, names_backup=named is not None or is_harmless
             )
@@ -241,28 +249,32 @@ def plan(
             server_uuid=server_identity_of(status) if status else "",
             channel=channel,
         )
-        if scope is not None and scope.added:
-            found = plan_with({**body, "only": [*tables, *scope.added]})
-        migrations = Migrations()
+        if scope is not None and scope.added_patterns:
+            found = plan_with({**body, "only": [*tables, *scope.added_patterns]})
+        migrations = MigrationFindings()
         if found["complete"]:
             history = RelayLogClient(api, channel)
             migrations = read_migrations(
                 history, restored, found, left_out, make_table_predicate(scope)
             )
     warnings = [*filter(None, [behind]), *backup_warnings(named, found), *gtid_gap_warnings(holes)]
-    doubts = [doubt for _, doubt in (*migrations.doubts, *migrations.nulls)]
-    doubts += (each.text for each in migrations.of_data if each.is_dependent)
+    doubts = [
+        doubt for _, doubt in (*migrations.lossy_type_changes, *migrations.not_null_conflicts)
+    ]
+    doubts += (each.description for each in migrations.data_migrations if each.needs_restored_rows)
     warnings += (f"{doubt}. `recover run` needs --accept-dependent" for doubt in doubts)
-    warnings += (each.warning for each in migrations.of_data if not each.is_dependent)
+    warnings += (
+        each.warning for each in migrations.data_migrations if not each.needs_restored_rows
+    )
     warnings += scope.warnings if scope else []
     warnings += recovery_target_warnings({**found, "certain": True})
-    if scope is not None and scope.added:
-        complain(f"kingbus: {added_tables_message(scope.added)}")
+    if scope is not None and scope.added_patterns:
+        print_stderr(f"kingbus: {added_tables_message(scope.added_patterns)}")
     show_json(found) if as_json else _print_recovery_plan(found, left_out)
     for warning in warnings:
-        complain(f"kingbus: warning: {warning}")
+        print_stderr(f"kingbus: warning: {warning}")
     if not found["complete"]:
-        complain(
+        print_stderr(
             "kingbus: the backup lacks transactions that are in neither log nor archive "
             "(restore a later backup)"
         )
@@ -273,25 +285,25 @@ def plan(
 def run(
     target: TargetUrl,
     target_password_file: TargetPassword = None,
-    before: Before = "",
-    after: After = "",
-    until: Until = "",
-    without: Without = None,
+    before: EndBeforeGtidOption = "",
+    after: EndAfterGtidOption = "",
+    until: EndTimeOption = "",
+    without: WithoutGtidsOption = None,
     without_from: WithoutFromOption = None,
     without_to: WithoutToOption = None,
     without_table: WithoutTableOption = None,
     without_connection: WithoutConnectionOption = None,
-    only: Only = None,
+    only: OnlyTablesOption = None,
     backup_gtids: BackupGtidsOption = None,
-    backup: Backup = None,
+    backup: BackupPathOption = None,
     accept_dependent: AcceptDependentOption = False,
     discard_gtids: DiscardGtidsOption = None,
-    listener: Listener = None,
+    listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Roll a restored server forward to a chosen point, check its data, and detach it from the
     relay.
@@ -308,48 +320,52 @@ def run(
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.cli.recover.progress import showing
     from kingbus.procedures.recovery.planning import RecoveryOptions
-    from kingbus.procedures.recovery.runner import Recovery
+    from kingbus.procedures.recovery.runner import PointInTimeRecovery
 
     options = RecoveryOptions(
-        end=end,
-        left_out=omitted.named,
-        only=chosen_tables(only),
+        recovery_target=end,
+        skipped_gtids=omitted.named,
+        table_patterns=chosen_tables(only),
         backup=_read_backup_from_options(backup_gtids, backup, counts=True),
-        discarded=None
+        discardable_gtids=None
         if discard_gtids is None
         else _parse_gtid_set_option(discard_gtids, "--discard-gtids"),
-        accepts_dependent=accept_dependent,
+        accepts_dependent_changes=accept_dependent,
         channel=channel,
-        addresses=[_parse_listener_address(text) for text in listener or []],
-        last_received=last_received,
+        relay_addresses=[_parse_listener_address(text) for text in listener or []],
+        may_end_at_last_received=last_received,
     )
     with (
         _print_failure_as_json() if as_json else nullcontext(),
-        client(admin, token_file) as api,
+        create_admin_client(admin, token_file) as api,
         opened_target(target, target_password_file) as server,
         showing() as shown,
     ):
         end, behind = (end, "") if end else _fetch_last_transaction(api, channel)
-        options = replace(options, end=end, left_out=omitted.found(api, channel, end))
+        options = replace(
+            options,
+            recovery_target=end,
+            skipped_gtids=omitted.find_gtids_to_omit(api, channel, end),
+        )
         if until:
             moment = datetime.fromisoformat(end["until"] or "")
             in_utc = moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
-            complain(
+            print_stderr(
                 f"kingbus: --until is taken for {moment.isoformat(sep=' ')}, which is {in_utc} in "
                 "UTC"
             )
-        recovery = Recovery(
-            api, server, options, report=lambda text: complain(f"kingbus: {text}"), shown=shown
+        recovery = PointInTimeRecovery(
+            api, server, options, report=lambda text: print_stderr(f"kingbus: {text}"), shown=shown
         )
         try:
             done = recovery.run()
         except KeyboardInterrupt:
-            complain(
+            print_stderr(
                 "kingbus: interrupted; repeat the command to continue. Until then "
                 f"{server.address} may continue to replicate, up to the recovery's end point"
             )
             raise
-        copying = _copy_back_instructions(api, channel, server, recovery, options.only)
+        copying = _copy_back_instructions(api, channel, server, recovery, options.table_patterns)
     if behind:
         behind += (
             ". Once it has caught up, repeat the command with this as the backup: "
@@ -357,7 +373,9 @@ def run(
         )
     warnings = [*filter(None, [behind]), *recovery.verification.warnings]
     if not as_json:
-        _show_result(str(server.address), done, recovery, warnings, options.only, copying=copying)
+        _show_result(
+            str(server.address), done, recovery, warnings, options.table_patterns, copying=copying
+        )
         return
     show_json(
         {
@@ -387,15 +405,23 @@ def _print_failure_as_json() -> Iterator[None]:
 
 
 def _copy_back_instructions(
-    api: "AdminClient", channel: str, server: "Target", recovery: "Recovery", only: Sequence[str]
+    api: "AdminClient",
+    channel: str,
+    server: "RestoredServer",
+    recovery: "PointInTimeRecovery",
+    only: Sequence[str],
 ) -> list[str]:
     """Return the lines that explain how to copy the tables of --only back to the source, with any
     cautions.
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.copy_back import cautions, commands, select_renames_to_follow
-    from kingbus.procedures.recovery.evidence import some
+    from kingbus.procedures.recovery.copy_back import (
+        build_copy_back_commands,
+        list_copy_back_warnings,
+        select_renames_to_follow,
+    )
+    from kingbus.procedures.recovery.evidence import format_first_names
 
     of_names = [f"Caution: {text}" for text in recovery.cautions]
     if not recovery.wanted:
@@ -410,7 +436,7 @@ def _copy_back_instructions(
         select_renames_to_follow(recovery.renamed, recovery.wanted, only),
     )
     others = {old: new for old, new in recovery.renamed.items() if old not in followed}
-    names = some([str(followed.get(table, table)) for table in tables])
+    names = format_first_names([str(followed.get(table, table)) for table in tables])
     return [
         f"Compare your data. The commands below replace {names} at the source:",
         (
@@ -420,18 +446,18 @@ def _copy_back_instructions(
         *of_names,
         *(
             f"Caution: {text}"
-            for text in cautions(
+            for text in list_copy_back_warnings(
                 tables, server, only=only, unapplied=recovery.unapplied, renamed=others
             )
         ),
-        *(f"  {line}" for line in commands(tables, server, source, followed)),
+        *(f"  {line}" for line in build_copy_back_commands(tables, server, source, followed)),
     ]
 
 
 def _show_result(
     address: str,
     done: RecoveryPlanData,
-    recovery: "Recovery",
+    recovery: "PointInTimeRecovery",
     warnings: list[str],
     only: Sequence[str] = (),
     *,
@@ -443,12 +469,12 @@ def _show_result(
 
     names = named(recovery.planner.left_out)
     part = f" for {escape_and_truncate(','.join(only), 500)} only" if only else ""
-    say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
+    print_stdout(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
-        say(f"without the changes of {names} (left out by this recovery),")
+        print_stdout(f"without the changes of {names} (left out by this recovery),")
     elif names and recovery.planner.is_left_out:
-        say(f"with {names} left out,")
-    say(
+        print_stdout(f"with {names} left out,")
+    print_stdout(
         f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica of "
         "the relay."
     )
@@ -457,53 +483,62 @@ def _show_result(
     if only:
         _print_recovered_tables(recovery)
     else:
-        say("Compare your data, then copy back what was lost, or let applications use this server.")
+        print_stdout(
+            "Compare your data, then copy back what was lost, or let applications use this server."
+        )
     if names:
-        say(
+        print_stdout(
             "The log does not show what applications did or omitted because of the left-out "
             "transactions: check that yourself."
         )
     if names and not only:
-        say(
+        print_stdout(
             "If the recovered server becomes the source, rebuild all replicas from it: they have "
             "what was left out,"
         )
-        say(
+        print_stdout(
             "and the replicas' GTID sets do not show that difference. Use "
-            f"`{instance_seed_command()} --from SOURCE`."
+            f"`{format_instance_seed_command()} --from SOURCE`."
         )
     if copying:
-        say(*copying)
+        print_stdout(*copying)
     for warning in warnings:
-        say(f"Warning: {warning}")
+        print_stdout(f"Warning: {warning}")
     if recovery.verification.backfill_file:
-        say(BACKFILL_FILE_MESSAGE.format(recovery.verification.backfill_file))
-    say(last_line(warnings))
+        print_stdout(BACKFILL_KEYS_FILE_MESSAGE.format(recovery.verification.backfill_file))
+    print_stdout(last_line(warnings))
 
 
-def _print_comparison_summary(recovery: "Recovery") -> None:
+def _print_comparison_summary(recovery: "PointInTimeRecovery") -> None:
     samples = (
         (recovery.verification.at_start, "at the start"),
         (recovery.verification.at_end, "at the end"),
         (recovery.verification.of_mistake, "that the mistake touched"),
     )
-    if compared := [f"{sample} {when}" for sample, when in samples if sample.rows]:
-        say(
+    if compared := [f"{sample} {when}" for sample, when in samples if sample.compared_row_count]:
+        print_stdout(
             f"Compared with the log's row images: {', '.join(compared)}. No other values on the "
             "server were compared."
         )
     if not recovery.verification.is_compared:
-        say("This run has not checked that the backup was restored whole, with all its rows.")
-        say("That check takes a dump of mysqldump or mariadb-dump, named with --backup.")
+        print_stdout(
+            "This run has not checked that the backup was restored whole, with all its rows."
+        )
+        print_stdout("That check takes a dump of mysqldump or mariadb-dump, named with --backup.")
 
 
-def _print_recovered_tables(recovery: "Recovery") -> None:
-    from kingbus.procedures.recovery.evidence import some
+def _print_recovered_tables(recovery: "PointInTimeRecovery") -> None:
+    from kingbus.procedures.recovery.evidence import format_first_names
 
-    say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
+    print_stdout(
+        f"Recovered tables: {format_first_names(recovery.recovered) or 'none exists at that end'}."
+    )
     if recovery.behind:
-        say(f"Tables that were not recovered, and are out of date: {some(recovery.behind)}.")
-    say(
+        print_stdout(
+            "Tables that were not recovered, and are out of date: "
+            f"{format_first_names(recovery.behind)}."
+        )
+    print_stdout(
         "The server's GTID set also counts the skipped changes of all other tables, so it cannot "
         "become the source."
     )
@@ -551,23 +586,23 @@ def _parse_listener_address(text: str) -> "Address":
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, Address
 
     try:
-        return Address.entered(text, port=DEFAULT_LISTENER_PORT)
+        return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT)
     except ValueError as error:
         raise UsageError(f"--listener: {quote_unless_password(text)} {error}") from None
 
 
 def _read_backup_from_options(
     gtids: str | None, backup: Path | None, *, counts: bool
-) -> "BackupState | None":
+) -> "BackupContents | None":
     """Return the backup's state from --backup-gtids or --backup; None if neither option is
     given.
     """
-    from kingbus.procedures.recovery.backup import BackupState, read_backup
+    from kingbus.procedures.recovery.backup import BackupContents, read_backup
 
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
     if gtids is not None:
-        return BackupState(gtids=_parse_gtid_set_option(gtids, "--backup-gtids"))
+        return BackupContents(gtids=_parse_gtid_set_option(gtids, "--backup-gtids"))
     return read_backup(backup, counts=counts) if backup is not None else None
 
 
@@ -581,24 +616,32 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
         return
     dependent = dependent_gtids_of_plan(plan).count()
     doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
-    say("", f"Left out: {named(left_out)}.")
+    print_stdout("", f"Left out: {named(left_out)}.")
     also = f"; that may have another result: {doubtful:,}" if doubtful else ""
-    say(f"Later transactions that depend on it (on the left-out changes): {dependent:,}{also}.")
+    print_stdout(
+        f"Later transactions that depend on it (on the left-out changes): {dependent:,}{also}."
+    )
     later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
-    listed = {transaction["gtid"]: transaction for some in later for transaction in some}
+    listed = {
+        transaction["gtid"]: transaction
+        for format_first_names in later
+        for transaction in format_first_names
+    }
     for transaction in listed.values():
         tables = ", ".join(map(escape_and_truncate, transaction["tables"]))
         if transaction.get("is_doubtful"):
             tables += "  (may)"
-        say(f"  {transaction['time']}  {transaction['gtid']}  {transaction['kind']}  {tables}")
+        print_stdout(
+            f"  {transaction['time']}  {transaction['gtid']}  {transaction['kind']}  {tables}"
+        )
     if more := dependent + doubtful - len(listed):
-        say(f"  and {more:,} more: --list-dependent")
+        print_stdout(f"  and {more:,} more: --list-dependent")
     if dependent:
-        say(
+        print_stdout(
             "These transactions would bring the left-out changes back, or go wrong without them. "
             "`recover run` refuses them"
         )
-        say(
+        print_stdout(
             "unless the command is given --accept-dependent; a recovery by hand applies the "
             "dependent transactions."
         )
@@ -627,25 +670,29 @@ def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     _print_omitted_transactions(plan, left_out)
     error = uncertain_end_error(plan)
     if error is not None:
-        say("", f"Uncertain: {error}. To do: {error.hint}.")
+        print_stdout("", f"Uncertain: {error}. To do: {error.hint}.")
     if plan["complete"]:
-        say("")
+        print_stdout("")
         if plan.get("only") and plan["transactions"]:
-            say(
+            print_stdout(
                 "The numbers include other tables than those of --only, whose transactions the "
                 "server receives as empty transactions."
             )
-            say(
+            print_stdout(
                 "Next: kingbus recover run, or attach the server manually after kingbus recover "
                 "begin, each with the same --only."
             )
             return
         if left_out and not plan["stops"]:
-            say("Next: kingbus recover run, or kingbus recover begin, with the same options.")
+            print_stdout(
+                "Next: kingbus recover run, or kingbus recover begin, with the same options."
+            )
             return
         if not plan["statements"]:
-            say("The backup is already at the requested end point: there is nothing to apply.")
+            print_stdout(
+                "The backup is already at the requested end point: there is nothing to apply."
+            )
             return
-        say("Next: kingbus recover run, or manually on the restored server:")
+        print_stdout("Next: kingbus recover run, or manually on the restored server:")
         for statement in plan["statements"]:
-            say(f"  {statement};")
+            print_stdout(f"  {statement};")

@@ -13,26 +13,30 @@ from kingbus.api_types import BeginRecovery
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_time_option, password
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.selection import conditions, format_selection_summary, parse_gtid_arguments
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.common.target_tls import build_login_policy
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.summary import Summary
-from kingbus.texts import counted
+from kingbus.procedures.mistakes.summary import SelectionSummary
+from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.procedures.recovery.target import Target
+    from kingbus.procedures.recovery.target import RestoredServer
 
-Before = Annotated[str, typer.Option("--before", help="End right before this transaction (GTID).")]
-After = Annotated[str, typer.Option("--after", help="End right after this transaction (GTID).")]
-Until = Annotated[
+EndBeforeGtidOption = Annotated[
+    str, typer.Option("--before", help="End right before this transaction (GTID).")
+]
+EndAfterGtidOption = Annotated[
+    str, typer.Option("--after", help="End right after this transaction (GTID).")
+]
+EndTimeOption = Annotated[
     str,
     typer.Option("--until", help="End at this time; local unless it names a time zone."),
 ]
-Without = Annotated[
+WithoutGtidsOption = Annotated[
     list[str] | None,
     typer.Option(
         "--without",
@@ -60,11 +64,11 @@ WithoutConnectionOption = Annotated[
     typer.Option(
         "--without-connection",
         metavar="ID",
-        parser=option_values.connection,
+        parser=option_values.parse_connection_id,
         help="Like --connection of `binlog find`; see --without-from.",
     ),
 ]
-Only = Annotated[
+OnlyTablesOption = Annotated[
     list[str] | None,
     typer.Option(
         "--only",
@@ -84,7 +88,7 @@ TargetPassword = Annotated[
 
 
 @contextmanager
-def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
+def opened_target(url: str, password_file: Path | None) -> "Iterator[RestoredServer]":
     """Yield the restored server that --target names, and close its connection afterwards. The
     connection is opened on first use.
     """
@@ -92,11 +96,13 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
         url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.recovery.target import Target
+    from kingbus.procedures.recovery.target import RestoredServer
     from kingbus.security.secrets import Secret
 
     secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    server = Target(Address.parse(address), user=user, password=secret, policy=build_login_policy())
+    server = RestoredServer(
+        Address.parse(address), user=user, password=secret, policy=build_login_policy()
+    )
     try:
         yield server
     finally:
@@ -154,7 +160,7 @@ class OmittedTransactions:
     def __bool__(self) -> bool:
         return bool(self.named or self._conditions)
 
-    def found(self, api: "AdminClient", channel: str, end: BeginRecovery) -> "GtidSet":
+    def find_gtids_to_omit(self, api: "AdminClient", channel: str, end: BeginRecovery) -> "GtidSet":
         """Search the log for the selected transactions, and return all GTIDs to leave out.
 
         Prints a summary of the selection on stderr. Raises KingbusError if the selection is
@@ -164,22 +170,25 @@ class OmittedTransactions:
             return self.named
         from kingbus.binlog.gtid import GtidSet
         from kingbus.procedures.mistakes.log.found import gtid_set_of_transactions
-        from kingbus.procedures.mistakes.selection import Selection, select
+        from kingbus.procedures.mistakes.selection import (
+            TransactionSelection,
+            find_selected_transactions,
+        )
         from kingbus.search.question import transactions
 
         # If the relay has already received the recovery's last transaction, the search need not
         # check the source for newer transactions, because the recovery will not apply those.
         last = transactions(end.get("before") or end.get("after") or "")
         received = GtidSet.parse(api.get_binlog_server_status(channel=channel)["executed_gtid_set"])
-        selection = Selection(
-            conditions=self._conditions, is_received=bool(last) and received.contains(last)
+        selection = TransactionSelection(
+            conditions=self._conditions, is_relay_caught_up=bool(last) and received.contains(last)
         )
-        summary = Summary()
+        summary = SelectionSummary()
         try:
-            selected = select(api, channel, selection, summary)
+            selected = find_selected_transactions(api, channel, selection, summary)
         finally:
             for line in format_selection_summary(summary):
-                complain(line)
+                print_stderr(line)
         if summary.xa:
             raise KingbusError(
                 "the selection has XA transactions, whose XA COMMIT is a transaction of its own",
@@ -199,15 +208,17 @@ def one_gtid(text: str, option: str) -> "GtidSet":
         raise UsageError(f"{option}: {error}") from error
 
 
-BACKFILL_FILE_MESSAGE = "The keys of the rows that may need those later changes again are in {}"
+BACKFILL_KEYS_FILE_MESSAGE = (
+    "The keys of the rows that may need those later changes again are in {}"
+)
 
 
 def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
     """Return the closing line that says whether the result of an undo or a recovery is exact, and
     otherwise what to check.
     """
-    reasons = [counted(len(warnings), "warning")] if warnings else []
-    reasons += [counted(skipped, "skipped row")] if skipped else []
+    reasons = [format_count_with_noun(len(warnings), "warning")] if warnings else []
+    reasons += [format_count_with_noun(skipped, "skipped row")] if skipped else []
     if not reasons:
         return f"The result {verb} exact."
     return f"The result {verb} not exact: check the {' and the '.join(reasons)} above."

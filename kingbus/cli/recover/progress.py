@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import progress_bar
-from kingbus.procedures.progress import Progress
+from kingbus.procedures.progress import ApplyProgress
 
 PROGRESS_LINE_SECONDS: Final = 10.0
 
 
 @contextmanager
-def showing() -> Iterator[Callable[[Progress], None]]:
+def showing() -> Iterator[Callable[[ApplyProgress], None]]:
     """Yield a function that shows a recovery's progress, as a bar on a terminal and otherwise as
     periodic lines.
     """
@@ -23,19 +23,19 @@ def showing() -> Iterator[Callable[[Progress], None]]:
         return
     with progress_bar("attaching", counts_bytes=False) as update:
         yield lambda progress: update(
-            description=str(progress), total=progress.size, completed=progress.size_applied
+            description=str(progress), total=progress.size, completed=progress.applied_bytes
         )
 
 
-def _make_progress_line_printer() -> Callable[[Progress], None]:
+def _make_progress_line_printer() -> Callable[[ApplyProgress], None]:
     begun = last = time.monotonic()
 
-    def show(progress: Progress) -> None:
+    def show(progress: ApplyProgress) -> None:
         nonlocal last
         now = time.monotonic()
         if now - last >= PROGRESS_LINE_SECONDS:
             last = now
             left = progress.seconds_left(now - begun)
-            complain(f"kingbus: {progress}" + (f", {left} s left" if left is not None else ""))
+            print_stderr(f"kingbus: {progress}" + (f", {left} s left" if left is not None else ""))
 
     return show

@@ -7,21 +7,27 @@ from typing import Annotated
 import typer
 
 from kingbus.api_types import PlanRecovery, RecoveryPlanData
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.recover.options import (
-    After,
-    Before,
+    EndAfterGtidOption,
+    EndBeforeGtidOption,
+    EndTimeOption,
     OmittedTransactions,
-    Only,
+    OnlyTablesOption,
     TargetPassword,
     TargetUrl,
-    Until,
-    Without,
     WithoutConnectionOption,
     WithoutFromOption,
+    WithoutGtidsOption,
     WithoutTableOption,
     WithoutToOption,
     chosen_end,
@@ -43,15 +49,15 @@ _UNCHECKED_WARNING = (
 
 
 def begin(
-    before: Before = "",
-    after: After = "",
-    until: Until = "",
-    without: Without = None,
+    before: EndBeforeGtidOption = "",
+    after: EndAfterGtidOption = "",
+    until: EndTimeOption = "",
+    without: WithoutGtidsOption = None,
     without_from: WithoutFromOption = None,
     without_to: WithoutToOption = None,
     without_table: WithoutTableOption = None,
     without_connection: WithoutConnectionOption = None,
-    only: Only = None,
+    only: OnlyTablesOption = None,
     target: TargetUrl = "",
     target_password_file: TargetPassword = None,
     unchecked: Annotated[
@@ -64,9 +70,9 @@ def begin(
         ),
     ] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Create a user that sees the log only up to a chosen point.
 
@@ -100,11 +106,11 @@ def begin(
     from kingbus.procedures.recovery.scope import check_scope_for_manual_attach
     from kingbus.procedures.recovery.warnings import skipped_transaction_warnings
     from kingbus.recovery.left_out import encode_gtids_for_request
-    from kingbus.servers.dialect import HOST, Dialect
+    from kingbus.servers.dialect import HOST_PLACEHOLDER, Dialect
     from kingbus.texts import escape_and_truncate
 
     warnings = [_UNCHECKED_WARNING] if tables else []
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
             return api.post_recovery_plan(
@@ -127,43 +133,47 @@ def begin(
                 start = status.executed.subtract(locally_written_gtids(status))
                 check_start_gtids(api, server, status, start, channel)
         source = api.get_binlog_server_nodes(channel=channel)
-        dialect = Dialect.of(source["flavor"], source["version"])
-        if left_out := omitted.found(api, channel, end):
+        dialect = Dialect.from_flavor_and_version(source["flavor"], source["version"])
+        if left_out := omitted.find_gtids_to_omit(api, channel, end):
             end["without"] = encode_gtids_for_request(left_out)
             warnings += skipped_transaction_warnings(plan_with({"backup_gtids": ""}))
             if dialect.is_mariadb:
                 end["empties"] = True
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
     if error := uncertain_end_error(recovery):
-        complain(f"kingbus: {error}")
+        print_stderr(f"kingbus: {error}")
     for warning in warnings:
-        complain(f"kingbus: warning: {warning}")
+        print_stderr(f"kingbus: warning: {warning}")
     if as_json:
         show_json(recovery)
         return
     for gtid in () if dialect.is_mariadb else iter_gtid_strings(left_out):
-        say(" ".join(f"{statement};" for statement in dialect.skip_transaction_statements(gtid)))
-    host, port = HOST, 3306
+        print_stdout(
+            " ".join(f"{statement};" for statement in dialect.skip_transaction_statements(gtid))
+        )
+    host, port = HOST_PLACEHOLDER, 3306
     if recovery["addresses"]:
         node = Address.parse(recovery["addresses"][0])
         host, port = node.host, node.port
-    say(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
-    say(f"{dialect.start};")
-    complain(
+    print_stdout(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
+    print_stdout(f"{dialect.start};")
+    print_stderr(
         "kingbus: for this recovery the log ends with "
         f"{escape_and_truncate(recovery['end']['gtid_set'], 500)}; when the server has that GTID "
-        f"set, run: {dialect.stop}; {dialect.detach}"
+        f"set, run: {dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}"
     )
 
 
 def list_recoveries(
-    admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """List the active recoveries.
 
     The relay keeps the binlog files that each recovery needs to reach its end point.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         found = api.get_recoveries()
     show_json(found) if as_json else show_table(
         [{**recovery, **recovery["end"]} for recovery in found], RECOVERY_TABLE_COLUMNS
@@ -172,13 +182,13 @@ def list_recoveries(
 
 def remove(
     name: Annotated[str, typer.Argument(metavar="NAME", help="See `kingbus recover list`.")],
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Remove an abandoned recovery.
 
     The server that was being recovered receives no more events.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.delete_recoveries({"name": name})
-    say(f"removed recovery {name}")
+    print_stdout(f"removed recovery {name}")

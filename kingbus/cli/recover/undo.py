@@ -10,16 +10,23 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile, is_chosen
-from kingbus.cli.common.output import complain, say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+    is_explicit_admin_url,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.selection import (
-    Connection,
-    Since,
-    Table,
-    Until,
+    ConnectionIdOption,
+    FromTimeOption,
+    TableFilterOption,
+    ToTimeOption,
     conditions,
     format_selection_summary,
     parse_gtid_arguments,
@@ -27,7 +34,7 @@ from kingbus.cli.common.selection import (
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.common.target_tls import build_login_policy
 from kingbus.cli.common.trust import current_https_options
-from kingbus.cli.recover.options import BACKFILL_FILE_MESSAGE, last_line
+from kingbus.cli.recover.options import BACKFILL_KEYS_FILE_MESSAGE, last_line
 from kingbus.errors import KingbusError
 from kingbus.procedures.undo.reports import UndoReport, format_row_count
 from kingbus.texts import quote_shell_words
@@ -61,10 +68,10 @@ def undo(
             metavar="[GTID]...", help="The transactions: GTIDs or sets; - reads them from stdin."
         ),
     ] = None,
-    since: Since = None,
-    until: Until = None,
-    table: Table = None,
-    connection: Connection = None,
+    since: FromTimeOption = None,
+    until: ToTimeOption = None,
+    table: TableFilterOption = None,
+    connection: ConnectionIdOption = None,
     target_password_file: Annotated[
         Path | None,
         typer.Option(
@@ -125,14 +132,14 @@ def undo(
         int,
         typer.Option(
             "--limit",
-            parser=option_values.count,
+            parser=option_values.parse_positive_count,
             help="List at most this many changed rows of each table.",
         ),
     ] = 100,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Revert the row changes of transactions on the running source.
 
@@ -152,7 +159,7 @@ def undo(
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_OPTION
     from kingbus.procedures.mistakes.history import RelayLogClient
-    from kingbus.procedures.mistakes.selection import Selection
+    from kingbus.procedures.mistakes.selection import TransactionSelection
     from kingbus.procedures.undo.hazards import (
         ACCEPT_CASCADES_OPTION,
         ASSUME_UNALTERED_OPTION,
@@ -172,10 +179,10 @@ def undo(
         ACCEPT_DEPENDENT_OPTION: accept_dependent,
     }
     options = UndoOptions(
-        selection=Selection(gtids=named, conditions=given),
-        applies=applies,
-        skips_changed=skip_changed,
-        accepted=frozenset(option for option, is_given in accepts.items() if is_given),
+        selection=TransactionSelection(gtids=named, conditions=given),
+        applies_changes=applies,
+        skips_changed_rows=skip_changed,
+        accepted_risk_options=frozenset(option for option, is_given in accepts.items() if is_given),
         limit=limit,
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
@@ -187,14 +194,14 @@ def undo(
         for warning in report.warnings:
             if warning not in shown:
                 shown.add(warning)
-                (complain if as_json else say)(f"Warning: {warning}")
+                (print_stderr if as_json else print_stdout)(f"Warning: {warning}")
         sys.stdout.flush()
 
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         history = RelayLogClient(api, channel)
         # Query the relay first, so that a wrong node or channel is detected before logging in to
         # the source.
-        history.received()
+        history.fetch_received_gtids()
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
             work = Undo(session, options, report, warn)
@@ -207,8 +214,8 @@ def undo(
             words += ["--backup", "BACKUP"]
         if channel:
             words += ["--channel", channel]
-        words += policy.options()
-        if is_chosen(admin):
+        words += policy.tls_command_line_options()
+        if is_explicit_admin_url(admin):
             words += ["--admin", admin]
         for option, path in {"--token-file": token_file, **current_https_options()}.items():
             if path:
@@ -217,11 +224,11 @@ def undo(
     show_json(asdict(report)) if as_json else _print_undo_report(report, warn)
     if report.refused:
         sys.stdout.flush()
-        complain(f"kingbus: {report.refused}")
-        complain(_UNKNOWN_OUTCOME_TEXT if report.applied is None else "Nothing was changed.")
+        print_stderr(f"kingbus: {report.refused}")
+        print_stderr(_UNKNOWN_OUTCOME_TEXT if report.applied is None else "Nothing was changed.")
         if report.instead:
-            complain("To get the former data, restore a backup on another server, and then:")
-            complain(f"  {report.instead}")
+            print_stderr("To get the former data, restore a backup on another server, and then:")
+            print_stderr(f"  {report.instead}")
         raise typer.Exit(1)
 
 
@@ -235,8 +242,8 @@ def _prepare_and_run_undo(
     import tempfile
 
     from kingbus.binlog.errors import MalformedEventError
-    from kingbus.procedures.mistakes.errors import RefusedError
-    from kingbus.rows.errors import InexactError
+    from kingbus.procedures.mistakes.errors import UndoRefusedError
+    from kingbus.rows.errors import NotReproducibleInSqlError
     from kingbus.servers.errors import ServerError
 
     try:
@@ -248,9 +255,11 @@ def _prepare_and_run_undo(
             # refusal.
             finally:
                 if not as_json:
-                    say(*format_selection_summary(report.selection))
+                    print_stdout(*format_selection_summary(report.selection))
             if not as_json:
-                say(*(f"Note: {note}" for note in report.triggers + report.cascades + report.notes))
+                print_stdout(
+                    *(f"Note: {note}" for note in report.triggers + report.cascades + report.notes)
+                )
                 sys.stdout.flush()
             with progress_bar(counts_bytes=False) as bar:
                 work.run(bar)
@@ -258,41 +267,53 @@ def _prepare_and_run_undo(
         report.refused = error.explain()
         if isinstance(error, ServerError):
             return bool(report.tables) and not error.hint and report.applied is False
-        return isinstance(error, RefusedError | InexactError | MalformedEventError)
+        return isinstance(error, UndoRefusedError | NotReproducibleInSqlError | MalformedEventError)
     except (OSError, sqlite3.Error) as error:
         report.refused = (
             f"cannot use a temporary file: {error} (set TMPDIR to a directory with room)"
         )
     except KeyboardInterrupt:
         outcome = "Nothing was changed." if report.applied is False else _UNKNOWN_OUTCOME_TEXT
-        complain(f"kingbus: interrupted. {outcome}")
+        print_stderr(f"kingbus: interrupted. {outcome}")
         raise
     return False
 
 
 def _print_undo_report(report: UndoReport, warn: Callable[[], None]) -> None:
     _print_affected_rows(report)
-    say(*report.describe_later_writes())
+    print_stdout(*report.describe_later_writes())
     warn()
-    say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
+    print_stdout(*(f"Not checked without --apply: {each}" for each in report.unchecked))
     if report.refused:
         return
     if report.skipped_file:
-        say(f"The former values of the skipped rows are in {report.skipped_file}")
+        print_stdout(f"The former values of the skipped rows are in {report.skipped_file}")
     if report.backfill_file:
-        say(BACKFILL_FILE_MESSAGE.format(report.backfill_file))
-    rows = f"{format_row_count(report.planned)} on {report.target}"
-    skipped = f", skipping {format_row_count(report.differing)}" if report.differing else ""
+        print_stdout(BACKFILL_KEYS_FILE_MESSAGE.format(report.backfill_file))
+    rows = f"{format_row_count(report.planned_row_count)} on {report.target}"
+    skipped = (
+        f", skipping {format_row_count(report.rows_changed_since_count)}"
+        if report.rows_changed_since_count
+        else ""
+    )
     if report.applied:
-        say(f"Undone: {rows}{skipped}.")
-    elif report.planned:
+        print_stdout(f"Undone: {rows}{skipped}.")
+    elif report.planned_row_count:
         locked = format_row_count(report.rows_to_lock or 0)
-        say(f"--apply will lock {locked} until it commits, and any rows that they refer to.")
-        say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
+        print_stdout(
+            f"--apply will lock {locked} until it commits, and any rows that they refer to."
+        )
+        print_stdout(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
     else:
-        say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
-    is_dry = bool(report.planned) and not report.applied
-    say(last_line(report.warnings, skipped=report.differing, verb="would be" if is_dry else "is"))
+        print_stdout(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
+    is_dry = bool(report.planned_row_count) and not report.applied
+    print_stdout(
+        last_line(
+            report.warnings,
+            skipped=report.rows_changed_since_count,
+            verb="would be" if is_dry else "is",
+        )
+    )
 
 
 def _print_affected_rows(report: UndoReport) -> None:
@@ -304,10 +325,14 @@ def _print_affected_rows(report: UndoReport) -> None:
             ],
             _UNDO_TABLE_COLUMNS,
         )
-    if report.differing:
-        say("Changed since the mistake, by later transactions:")
+    if report.rows_changed_since_count:
+        print_stdout("Changed since the mistake, by later transactions:")
         for table in report.tables:
-            count = table.changed + (table.undone if report.planned else 0)
-            say(*(f"  {table.table} ({row['key']}): {row['reason']}" for row in table.rows[:count]))
+            count = table.changed + (table.undone if report.planned_row_count else 0)
+            print_stdout(
+                *(f"  {table.table} ({row['key']}): {row['reason']}" for row in table.rows[:count])
+            )
             if count > len(table.rows):
-                say(f"  and {count - len(table.rows):,} more of {table.table}: see --limit")
+                print_stdout(
+                    f"  and {count - len(table.rows):,} more of {table.table}: see --limit"
+                )

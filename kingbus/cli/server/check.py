@@ -10,8 +10,8 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import MemberStatusData
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
-from kingbus.cli.common.output import format_channel_suffix, say, show_table
-from kingbus.cli.server.probe import Login, Probe
+from kingbus.cli.common.output import format_channel_suffix, print_stdout, show_table
+from kingbus.cli.server.probe import ListenerProbe, ProbeLogin
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
@@ -40,7 +40,7 @@ class ListenerResult(TypedDict):
     behind_seconds: int | None
 
 
-class Report(TypedDict):
+class ListenerCheckReport(TypedDict):
     ok: bool
     channel: str
     members: list[ListenerResult]
@@ -50,7 +50,7 @@ class Report(TypedDict):
 
 def login_of(
     user: str, password: str, *, ca: Path | None, cert: Path | None, key: Path | None
-) -> Login:
+) -> ProbeLogin:
     """Build the credentials and TLS context with which the listeners are probed. Raises UsageError
     for invalid options.
     """
@@ -72,17 +72,19 @@ def login_of(
         raise UsageError(
             f"--ssl-cert {cert} or its key cannot be used: {error.strerror}"
         ) from error
-    return Login(user=user, password=Secret(password), tls=tls, context=context)
+    return ProbeLogin(user=user, password=Secret(password), tls=tls, context=context)
 
 
-def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: float) -> Report:
+def check_listeners(
+    api: AdminClient, login: ProbeLogin, *, channel: str, seconds: float
+) -> ListenerCheckReport:
     """Probe every member's listener for a channel in parallel, and return the report. Raises
     AdminApiError.
     """
     members = api.get_cluster_status()["members"]
     others = [each["name"] for each in api.get_channels() if each["name"] not in {"", channel}]
     newest = api.get_binlog_server_newest(channel=channel)
-    probes: dict[str, Probe] = {}
+    probes: dict[str, ListenerProbe] = {}
     nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
     if channel and not nodes and _is_user_bound_to_channel(api, login.user, channel):
         nodes = api.get_binlog_server_nodes()["nodes"]
@@ -92,7 +94,7 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         # admin URL.
         if address.is_wildcard:
             address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
-        probes[node["name"]] = Probe(address, login, newest, seconds)
+        probes[node["name"]] = ListenerProbe(address, login, newest, seconds)
     _run_probes_in_parallel(list(probes.values()), seconds)
 
     rows = [_build_listener_result(member, probes.get(member["name"])) for member in members]
@@ -127,7 +129,9 @@ def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: fl
         )
     if others and not channel:
         notes.append(f"check the other channels with --channel: {', '.join(others)}")
-    return Report(ok=not errors, channel=channel, members=rows, errors=errors, notes=notes)
+    return ListenerCheckReport(
+        ok=not errors, channel=channel, members=rows, errors=errors, notes=notes
+    )
 
 
 def _is_user_bound_to_channel(api: AdminClient, user: str, channel: str) -> bool:
@@ -138,7 +142,7 @@ def _is_user_bound_to_channel(api: AdminClient, user: str, channel: str) -> bool
     return any((each["name"], each["channel"]) == (user, channel) for each in users)
 
 
-def _run_probes_in_parallel(probes: list[Probe], seconds: float) -> None:
+def _run_probes_in_parallel(probes: list[ListenerProbe], seconds: float) -> None:
     """Run the probes in parallel threads for up to `seconds`. A probe that is still running is
     abandoned, and ends with the process.
     """
@@ -150,7 +154,7 @@ def _run_probes_in_parallel(probes: list[Probe], seconds: float) -> None:
         thread.join(max(0.0, deadline - time.monotonic()))
 
 
-def _build_listener_result(member: MemberStatusData, probe: Probe | None) -> ListenerResult:
+def _build_listener_result(member: MemberStatusData, probe: ListenerProbe | None) -> ListenerResult:
     error, step = (probe.error, probe.step) if probe else (None, None)
     if error is None and not member["isUp"]:
         error, step = member["problem"] or "it is down", "member"
@@ -167,6 +171,6 @@ def _build_listener_result(member: MemberStatusData, probe: Probe | None) -> Lis
     )
 
 
-def show_report(report: Report) -> None:
+def show_report(report: ListenerCheckReport) -> None:
     show_table(report["members"], _LISTENER_RESULT_COLUMNS)
-    say(*report["errors"], *report["notes"])
+    print_stdout(*report["errors"], *report["notes"])

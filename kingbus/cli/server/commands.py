@@ -6,22 +6,22 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import ReplicaData, StartServer
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import listener_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option, password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
-    Admin,
+    AdminUrlOption,
     Channel,
-    Json,
+    JsonOutputOption,
     PasswordFile,
     TokenFile,
 )
 from kingbus.cli.common.output import (
-    complain,
     format_channel_suffix,
-    say,
+    print_stderr,
+    print_stdout,
     show_fields,
     show_json,
     show_table,
@@ -66,7 +66,7 @@ def start(
         ),
     ] = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Start listening for replicas on one node.
@@ -74,21 +74,23 @@ def start(
     The password is in --password-file or KINGBUS_SERVER_PASSWORD.
     """
     found = _read_required_password(password_file)
-    with client(admin, token_file, asks_others=False) as api:
+    with create_admin_client(admin, token_file, asks_others=False) as api:
         body: StartServer = {"addr": addr, "user": user, "password": found}
         before = api.get_binlog_server_status(channel=channel)["user"]
         if admin_user or (admin_user is None and before == user and _is_listener_admin(api, user)):
             body["admin"] = True
         api.put_binlog_server_start(body, channel=channel)
-        say(f"the node at {api.url} listens on {addr} for replicas{format_channel_suffix(channel)}")
+        print_stdout(
+            f"the node at {api.url} listens on {addr} for replicas{format_channel_suffix(channel)}"
+        )
         if _is_cluster_user(api, user):
-            complain(
+            print_stderr(
                 f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
                 "name: the cluster user's password, rights, REQUIRE and channel no longer apply "
                 "here"
             )
     if before not in {"", user}:
-        complain(
+        print_stderr(
             f"kingbus: {before!r} may still log in. "
             "When no replica uses it any longer, remove it in "
             f"SQL: DROP USER {quote_sql_string(before)}"
@@ -96,7 +98,7 @@ def start(
     from kingbus.accounts.users import long_password_warning
 
     if warning := long_password_warning(user, found):
-        complain(f"kingbus: warning: {warning}")
+        print_stderr(f"kingbus: warning: {warning}")
 
 
 def _read_required_password(file: Path | None) -> str:
@@ -139,30 +141,32 @@ def _is_listener_admin(api: "AdminClient", user: str) -> bool:
 
 @server_group.command()
 def stop(
-    channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
     """Stop listening for replicas, and end their dumps."""
-    with client(admin, token_file, asks_others=False) as api:
+    with create_admin_client(admin, token_file, asks_others=False) as api:
         api.put_binlog_server_stop(channel=channel)
-    say(f"the node at {api.url} no longer listens for replicas{format_channel_suffix(channel)}")
+    print_stdout(
+        f"the node at {api.url} no longer listens for replicas{format_channel_suffix(channel)}"
+    )
 
 
 @server_group.command()
 def status(
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show the listener and its replicas."""
-    with client(admin, token_file, asks_others=False) as api:
+    with create_admin_client(admin, token_file, asks_others=False) as api:
         reply = api.get_binlog_server_status(channel=channel)
     if as_json:
         show_json(reply)
         return
     show_fields(listener_fields(reply))
     if replicas := reply["slaves"]:
-        say("")
+        print_stdout("")
         show_replicas(replicas)
 
 
@@ -184,7 +188,7 @@ def check(
         Path | None, typer.Option("--ssl-key", help="The private key of --ssl-cert.")
     ] = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
@@ -201,7 +205,7 @@ def check(
     if not user:
         raise UsageError("--user must not be empty")
     login = login_of(user, _read_required_password(password_file), ca=ca, cert=cert, key=key)
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         report = check_listeners(api, login, channel=channel, seconds=seconds)
     if as_json:
         show_json(report)

@@ -70,17 +70,19 @@ def _raise_on_error_log_record(record: logging.LogRecord) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Login:
+class ProbeLogin:
     user: str
     password: Secret
     tls: TlsOptions
     context: ssl.SSLContext
 
 
-class Probe:
+class ListenerProbe:
     """The check of one listener. Other threads may read its public fields while it runs."""
 
-    def __init__(self, address: Address, login: Login, newest: NewestData, seconds: float) -> None:
+    def __init__(
+        self, address: Address, login: ProbeLogin, newest: NewestData, seconds: float
+    ) -> None:
         self.address = address
         self.step = "port"
         """The last step that the probe began: port, tls, login, stream or queries."""

@@ -9,18 +9,24 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
-from kingbus.cli.common.options import Json, PasswordFile
-from kingbus.cli.common.output import say, show_json
+from kingbus.cli.common.options import JsonOutputOption, PasswordFile
+from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
-from kingbus.cli.source.options import Mode, Tls, TlsCa, TlsCert, TlsKey
+from kingbus.cli.source.options import (
+    ReplicationModeOption,
+    SourceTlsModeOption,
+    TlsCa,
+    TlsCert,
+    TlsKey,
+)
 from kingbus.inputs.values import SOURCE_MODES, parse_choice
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
     from kingbus.pb.command_pb2 import TlsOptions
     from kingbus.servers.connection import SourceConnection
     from kingbus.servers.server_info import SourceInfo
-    from kingbus.source.choice.advice import Check
+    from kingbus.source.choice.advice import SettingCheckResult
 
 CHECK_STEP_TIMEOUT_SECONDS = 15
 """The timeout for each step of `kingbus source check`. A running relay waits longer for its
@@ -38,13 +44,13 @@ def check(
             "--server-id", parser=option_values.uint32, help="As in `kingbus source set`."
         ),
     ] = 0,
-    mode: Mode = None,
-    tls: Tls = None,
+    mode: ReplicationModeOption = None,
+    tls: SourceTlsModeOption = None,
     tls_ca: TlsCa = None,
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     password_file: PasswordFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show whether a server is suitable as the source, and what to change. Exits with 1 if it is
     not suitable.
@@ -62,15 +68,15 @@ def check(
     import trio
 
     from kingbus.security.secrets import Secret
-    from kingbus.source.choice.advice import ERROR
+    from kingbus.source.choice.advice import VERDICT_ERROR
 
     secret = Secret(password(password_file, "KINGBUS_SOURCE_PASSWORD") or "")
     options = _validate_tls_options(tls or "", tls_ca or "", tls_cert or "", tls_key or "")
 
-    async def run() -> "tuple[str, list[Check]]":
+    async def run() -> "tuple[str, list[SettingCheckResult]]":
         from kingbus.errors import KingbusError
         from kingbus.servers.connection import SourceConnection
-        from kingbus.source.choice.advice import Check
+        from kingbus.source.choice.advice import SettingCheckResult
 
         try:
             connection = await SourceConnection.open(
@@ -92,10 +98,10 @@ def check(
                 connection.close()
         except KingbusError as error:
             return "", [
-                Check(
+                SettingCheckResult(
                     name="connection",
                     value="",
-                    verdict=ERROR,
+                    verdict=VERDICT_ERROR,
                     problem=str(error),
                     hint=error.hint,
                 )
@@ -103,7 +109,7 @@ def check(
         return info.version, checks
 
     version, checks = trio.run(run)
-    is_fit = all(each.verdict != ERROR for each in checks)
+    is_fit = all(each.verdict != VERDICT_ERROR for each in checks)
     if as_json:
         show_json(_checks_to_json(address, version, checks, is_fit=is_fit))
     else:
@@ -114,7 +120,7 @@ def check(
 
 async def _run_source_checks(
     connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
-) -> "tuple[SourceInfo, list[Check]]":
+) -> "tuple[SourceInfo, list[SettingCheckResult]]":
     """Query the server, and return its description and the results of all checks. Connection errors
     are passed on.
 
@@ -126,20 +132,24 @@ async def _run_source_checks(
 
     from kingbus.servers.connection import HEARTBEAT_SECONDS
     from kingbus.servers.errors import SourceRefusedError
-    from kingbus.source.choice.advice import ERROR, Check, check_source_settings
+    from kingbus.source.choice.advice import (
+        VERDICT_ERROR,
+        SettingCheckResult,
+        check_source_settings,
+    )
     from kingbus.source.choice.inquiry import temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
     clock = time.time()
-    survey = await connection.survey()
-    right = Check(name="privileges", value="REPLICATION SLAVE")
+    survey = await connection.survey_source_settings()
+    right = SettingCheckResult(name="privileges", value="REPLICATION SLAVE")
     try:
         await connection.register(
             server_id=temporary_server_id(), host=socket.gethostname(), port=0
         )
     except SourceRefusedError as error:
-        right = Check(
-            name="privileges", value="", verdict=ERROR, problem=str(error), hint=error.hint
+        right = SettingCheckResult(
+            name="privileges", value="", verdict=VERDICT_ERROR, problem=str(error), hint=error.hint
         )
     checks = check_source_settings(
         info, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor
@@ -166,7 +176,7 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> "TlsOption
 
 
 def _checks_to_json(
-    address: str, version: str, checks: "list[Check]", *, is_fit: bool
+    address: str, version: str, checks: "list[SettingCheckResult]", *, is_fit: bool
 ) -> dict[str, Any]:
     from dataclasses import asdict
 
@@ -178,14 +188,14 @@ def _checks_to_json(
     }
 
 
-def _print_check_results(address: str, checks: "list[Check]", *, is_fit: bool) -> None:
+def _print_check_results(address: str, checks: "list[SettingCheckResult]", *, is_fit: bool) -> None:
     """Show the result first, then each value, with its problem and solution."""
     wrong = sum(each.verdict == "warning" for each in checks)
-    attention = f", with {counted(wrong, 'warning')}" if is_fit and wrong else ""
-    say(f"{address} {'can' if is_fit else 'cannot'} be used as the source{attention}")
+    attention = f", with {format_count_with_noun(wrong, 'warning')}" if is_fit and wrong else ""
+    print_stdout(f"{address} {'can' if is_fit else 'cannot'} be used as the source{attention}")
     width = max(len(each.name) for each in checks)
     for each in checks:
-        say(f"{each.verdict:<8} {each.name:<{width}}  {each.value}".rstrip())
+        print_stdout(f"{each.verdict:<8} {each.name:<{width}}  {each.value}".rstrip())
         for text in (each.problem, each.hint):
             if text:
-                say(f"{'':<8} {'':<{width}}    {text}")
+                print_stdout(f"{'':<8} {'':<{width}}    {text}")

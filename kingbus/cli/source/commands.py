@@ -8,28 +8,40 @@ import typer
 
 from kingbus.api_types import ChangedTls, ChangeStoredSource, StartSource
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import source_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
-    Admin,
+    AdminUrlOption,
     Channel,
-    Json,
+    JsonOutputOption,
     PasswordFile,
     TokenFile,
 )
-from kingbus.cli.common.output import complain, format_channel_suffix, say, show_fields, show_json
+from kingbus.cli.common.output import (
+    format_channel_suffix,
+    print_stderr,
+    print_stdout,
+    show_fields,
+    show_json,
+)
 from kingbus.cli.source.check import check
 from kingbus.cli.source.failover import candidates, failover
 from kingbus.cli.source.give_up import give_up
 from kingbus.cli.source.guard import guard
 from kingbus.cli.source.maintenance import maintenance
-from kingbus.cli.source.options import Mode, Tls, TlsCa, TlsCert, TlsKey
+from kingbus.cli.source.options import (
+    ReplicationModeOption,
+    SourceTlsModeOption,
+    TlsCa,
+    TlsCert,
+    TlsKey,
+)
 from kingbus.cli.source.roles import call_off, fence, rejoin, semi_sync
 from kingbus.errors import KingbusError
-from kingbus.health.source_effects import describe_waiting_commits, release
+from kingbus.health.source_effects import advise_semi_sync_off, describe_waiting_commits
 from kingbus.inputs.values import parse_list
 from kingbus.texts import add_channel_option
 
@@ -74,12 +86,12 @@ def set_source(
             "--start-from", help="earliest, now or a GTID set; with --mode position a file."
         ),
     ] = "",
-    mode: Mode = None,
+    mode: ReplicationModeOption = None,
     compression: Annotated[
         str,
         typer.Option("--compression", help="Compression of the connection: none, zlib or zstd."),
     ] = "",
-    tls: Tls = None,
+    tls: SourceTlsModeOption = None,
     tls_ca: TlsCa = None,
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
@@ -109,7 +121,7 @@ def set_source(
     ] = "",
     password_file: PasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Store the source's settings without starting the receiver. Settings that are not given are
@@ -142,11 +154,11 @@ def set_source(
     body = cast("ChangeStoredSource", _drop_none_values(settings))
     if not body:
         raise UsageError("nothing to store: give --addr and --user, or the options to change")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         warning = _store(api, channel, body)
-    say(f"stored the settings of the source{format_channel_suffix(channel)}")
+    print_stdout(f"stored the settings of the source{format_channel_suffix(channel)}")
     if warning:
-        complain(f"kingbus: warning: {warning}")
+        print_stderr(f"kingbus: warning: {warning}")
 
 
 def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
@@ -169,7 +181,7 @@ def _drop_none_values(settings: Mapping[str, object]) -> dict[str, object]:
 def change_password(
     password_file: PasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Change the password with which the relay logs in to the source.
@@ -180,31 +192,31 @@ def change_password(
     found = password(password_file, "KINGBUS_SOURCE_PASSWORD")
     if found is None:
         raise UsageError("a password is needed: --password-file or KINGBUS_SOURCE_PASSWORD")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_password({"mysql_password": found}, channel=channel)
-    say(f"stored the new password for the source{format_channel_suffix(channel)}")
+    print_stdout(f"stored the new password for the source{format_channel_suffix(channel)}")
 
 
 @source_group.command()
 def start(
-    channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
     """Start pulling from the stored source."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_start({}, channel=channel)
-    say(f"started the receiver{format_channel_suffix(channel)}")
+    print_stdout(f"started the receiver{format_channel_suffix(channel)}")
 
 
 @source_group.command()
 def stop(
-    channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
     """Stop pulling from the source. The receiver stays stopped after restarts and changes of
     leader.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_stop(channel=channel)
-        say(
+        print_stdout(
             f"stopped the receiver{format_channel_suffix(channel)}; it stays stopped after restarts"
         )
         # Ignore a failure of this status request, because replication has already been stopped
@@ -212,11 +224,11 @@ def stop(
         with suppress(KingbusError):
             source = api.get_binlog_syncer_status(channel=channel)
             if waiting := describe_waiting_commits(source):
-                way_out = release(source["current_addr"] or source["mysql_addr"])
+                way_out = advise_semi_sync_off(source["current_addr"] or source["mysql_addr"])
                 ways = add_channel_option(
                     f"To pull again: `kingbus source start`. {way_out}", channel
                 )
-                say(f"Warning: {waiting}. {ways}")
+                print_stdout(f"Warning: {waiting}. {ways}")
 
 
 @source_group.command("accept-gap")
@@ -229,13 +241,13 @@ def accept_gap(
         ),
     ],
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Continue after transactions that the source has purged or lost; replicas see the gap."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_accept_gap({"gtid_set": gtid_set}, channel=channel)
-    say(
+    print_stdout(
         f"accepted the gap {gtid_set}{format_channel_suffix(channel)}; replicas that lack these "
         "transactions cannot get them from the relay"
     )
@@ -245,15 +257,15 @@ def accept_gap(
 def forget(
     addr: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A stored address.")],
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Remove a candidate or a former source from the stored addresses, so that the relay no longer
     contacts it.
     """
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.delete_binlog_syncer_candidates({"mysql_addr": addr}, channel=channel)
-    say(f"{addr} is not a candidate any more")
+    print_stdout(f"{addr} is not a candidate any more")
 
 
 @source_group.command()
@@ -266,7 +278,7 @@ def reseeded(
         ),
     ],
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Declare that a suspect server (one whose rows may differ from the source's) has all rows,
@@ -274,9 +286,9 @@ def reseeded(
     """
     if ":" in server:
         raise UsageError(f"{server} is an address; `kingbus instance list --json` has its identity")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
-    say(
+    print_stdout(
         f"{server} may become the source again, unless it keeps replicating with a replication "
         "filter"
     )
@@ -284,30 +296,30 @@ def reseeded(
 
 @source_group.command("clear-incident")
 def clear_incident(
-    channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+    channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
     """Stop reporting the source's last INCIDENT event, once the replicas are rebuilt."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         api.delete_binlog_syncer_incident(channel=channel)
-    say(f"no incident is on record{format_channel_suffix(channel)} any more")
+    print_stdout(f"no incident is on record{format_channel_suffix(channel)} any more")
 
 
 @source_group.command()
 def status(
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the source and of the receiver that pulls from it."""
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         reply = api.get_binlog_syncer_status(channel=channel)
     if as_json:
         show_json(reply)
         return
     show_fields(source_fields(reply))
     for each in reply.get("problems", ()):
-        say(f"! {each['text']} ({each['action']})")
+        print_stdout(f"! {each['text']} ({each['action']})")
 
 
 source_group.command()(check)

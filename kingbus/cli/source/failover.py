@@ -10,17 +10,23 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.api_types import CandidateData, FailoverData
-from kingbus.cli.common.any_member import AnyMember
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
-from kingbus.cli.common.output import complain, say, show_json, show_table
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    Channel,
+    JsonOutputOption,
+    TokenFile,
+)
+from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.source.logins import account_of, address_of, interruptible, run_hook, show_notes
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared.next_source import (
     API_REQUEST_SECONDS_MAX,
-    Request,
+    FailoverRequest,
 )
 from kingbus.texts import add_channel_option
 
@@ -59,16 +65,16 @@ def candidates(
         ),
     ] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Compare the stored candidates' transactions with the relay's, and list the attached
     replicas.
     """
     if send_password and not to:
         raise UsageError("--send-password needs --to")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         found = api.get_binlog_syncer_candidates(
             to=to or None,
             send_password=send_password or None,
@@ -85,7 +91,9 @@ def candidates(
         differences = [f"{what} {gtids}" for what, gtids in sets.items() if gtids]
         for text in (*differences, each["reason"], each["hint"]):
             if text:
-                say(f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}")
+                print_stdout(
+                    f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}"
+                )
 
 
 def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
@@ -96,11 +104,11 @@ def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
     from kingbus.source.choice.fitness import describe_possible_row_loss
-    from kingbus.state.instances import Instance
+    from kingbus.state.instances import DatabaseInstance
 
     identity = (row["server_uuid"] or "").lower()
     found = describe_possible_row_loss(
-        Instance(address=row["mysql_addr"], identity=identity, suspect=reason)
+        DatabaseInstance(address=row["mysql_addr"], identity=identity, suspect=reason)
     )
     return row | {
         "verdict": "unfit",
@@ -199,9 +207,9 @@ def failover(
         ),
     ] = "",
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Switch the relay to another source. With --promote, also promote that replica.
 
@@ -211,12 +219,12 @@ def failover(
     Exit code 4 means that only --hook failed.
     """
     seconds = parse_duration_option("--wait", wait) if wait else 0.0
-    request = Request(
-        to=to and str(address_of("--to", to)),
+    request = FailoverRequest(
+        candidate_address=to and str(address_of("--to", to)),
         channel=channel,
-        accept_errant=accept_errant,
+        accepted_errant_gtids=accept_errant,
         accept_loss=accept_loss,
-        accept_unproven=accept_unproven,
+        accept_unproven_history=accept_unproven,
     )
     if promote is None and (target_password_file is not None or listener):
         raise UsageError("--target-password-file and --listener need --promote")
@@ -231,15 +239,17 @@ def failover(
             request, promote, target_password_file, listener or [], attach, seconds
         )
         if kill_after:
-            options = replace(options, kill_after=parse_duration_option("--kill-after", kill_after))
+            options = replace(
+                options, kill_after_seconds=parse_duration_option("--kill-after", kill_after)
+            )
     with ExitStack() as stack:
-        member = AnyMember(stack, admin, token_file)
+        member = ClusterConnection(stack, admin, token_file)
         if options is not None:
             reply = _run_promotion(member, options, as_json=as_json)
         elif seconds:
             reply = _wait_and_switch_source(member, request, seconds, attach)
         else:
-            reply = request.change(member.api)
+            reply = request.switch_relay_to_candidate(member.api)
         address = reply["mysql_addr"]
         if hook and options is None:
             from kingbus.procedures.promotion.relay_only import wait_until_relay_replicates
@@ -248,7 +258,7 @@ def failover(
         if as_json:
             show_json(reply)
         else:
-            say(f"pulling from {address}")
+            print_stdout(f"pulling from {address}")
             show_notes(reply["notes"], channel)
         status = run_hook(hook, address) if hook else 0
         # Wait until semi-sync protects commits on the new source only after the hook has run. The
@@ -258,14 +268,14 @@ def failover(
 
             show_notes(wait_for_commit_safety_record(member, channel), channel)
     if status:
-        complain(
+        print_stderr(
             f"kingbus: the relay pulls from {address}, but the hook ended with exit code {status}"
         )
         raise typer.Exit(EXIT_CODE_HOOK_FAILED)
 
 
 def _build_promotion_options(
-    request: Request,
+    request: FailoverRequest,
     user: str,
     file: Path | None,
     listeners: list[str],
@@ -273,63 +283,66 @@ def _build_promotion_options(
     seconds: float,
 ) -> "PromotionOptions":
     account = account_of("--promote", user, file)
-    if not request.to:
+    if not request.candidate_address:
         raise UsageError(
             "--promote needs --to, so that repeating the command promotes the same server",
             hint="kingbus source candidates",
         )
     from kingbus.procedures.promotion.runner import PromotionOptions
 
-    to = str(address_of("--to", request.to))
+    to = str(address_of("--to", request.candidate_address))
     return PromotionOptions(
-        request=replace(request, to=to),
+        failover_request=replace(request, candidate_address=to),
         account=account,
-        seconds=seconds,
-        listeners=[address_of("--listener", each) for each in listeners],
-        attach=(lambda: _run_attach_command(attach, to)) if attach else None,
+        timeout_seconds=seconds,
+        relay_addresses=[address_of("--listener", each) for each in listeners],
+        attach_hook=(lambda: _run_attach_command(attach, to)) if attach else None,
     )
 
 
 def _run_promotion(
-    member: AnyMember, options: "PromotionOptions", *, as_json: bool
+    member: ClusterConnection, options: "PromotionOptions", *, as_json: bool
 ) -> FailoverData:
     from kingbus.procedures.loop import NotReadyError
     from kingbus.procedures.promotion.runner import Promotion
 
-    promotion = Promotion(member, options, complain if as_json else say)
-    channel = options.request.channel
+    promotion = Promotion(member, options, print_stderr if as_json else print_stdout)
+    channel = options.failover_request.channel
     try:
         with interruptible():
             promotion.run()
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
-        complain(f"kingbus: {add_channel_option(why, channel)}")
+        print_stderr(f"kingbus: {add_channel_option(why, channel)}")
         show_notes(promotion.notes, channel)
         raise typer.Exit(EXIT_CODE_NOT_READY if isinstance(error, NotReadyError) else 1) from error
-    return {"mysql_addr": options.request.to, "notes": list(dict.fromkeys(promotion.notes))}
+    return {
+        "mysql_addr": options.failover_request.candidate_address,
+        "notes": list(dict.fromkeys(promotion.notes)),
+    }
 
 
 def _wait_and_switch_source(
-    member: AnyMember, request: Request, seconds: float, attach: str
+    member: ClusterConnection, request: FailoverRequest, seconds: float, attach: str
 ) -> FailoverData:
     from kingbus.procedures.loop import NotReadyError
     from kingbus.procedures.promotion.relay_only import RelayFailover
 
-    to = request.to or _next_candidate(member, request.channel)
+    to = request.candidate_address or _next_candidate(member, request.channel)
     try:
         return RelayFailover(
             member,
-            replace(request, to=to),
+            replace(request, candidate_address=to),
             seconds=seconds,
             attach=(lambda: _run_attach_command(attach, to)) if attach else None,
-            report=lambda line: complain(f"kingbus: {line}"),
+            report=lambda line: print_stderr(f"kingbus: {line}"),
         ).run()
     except NotReadyError as error:
-        complain(f"kingbus: {error.explain()}")
+        print_stderr(f"kingbus: {error.explain()}")
         raise typer.Exit(EXIT_CODE_NOT_READY) from error
 
 
-def _next_candidate(member: AnyMember, channel: str) -> str:
+def _next_candidate(member: ClusterConnection, channel: str) -> str:
     """Return the address of the candidate that a failover without --to would choose. Raises
     UsageError if there is none.
     """
@@ -346,7 +359,7 @@ def _next_candidate(member: AnyMember, channel: str) -> str:
 
 
 def _run_attach_command(command: str, address: str) -> None:
-    complain(f"kingbus: attaching {address} to the relay")
+    print_stderr(f"kingbus: attaching {address} to the relay")
     if status := run_hook(command, address):
         raise KingbusError(f"--attach ended with exit code {status}; the relay keeps its source")
 

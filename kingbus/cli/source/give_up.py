@@ -8,10 +8,10 @@ import typer
 
 from kingbus.cli.binlog.commands import add_rows, is_on_terminal
 from kingbus.cli.binlog.event_rows import row_lines
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import format_table_cell, say
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.output import format_table_cell, print_stdout
 from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ def give_up(
         bool, typer.Option("--dry-run", help="Only show what these transactions changed.")
     ] = False,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Continue with a source that lacks these transactions of the relay and will never get them.
@@ -47,10 +47,10 @@ def give_up(
     Replicas need not be rebuilt.
     """
     searched = _gtids_for_search(gtid_set)
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         _print_lost_transactions(api, channel, searched)
         if dry_run:
-            say("nothing was given up (--dry-run only shows the transactions)")
+            print_stdout("nothing was given up (--dry-run only shows the transactions)")
             return
         if is_on_terminal():
             typer.confirm(
@@ -61,13 +61,13 @@ def give_up(
         api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
     # Print this advice only for MariaDB, whose GTID sets are the only ones with `..` ranges.
     if ".." in searched:
-        say(
+        print_stdout(
             "a replica that has applied the given-up transactions stops with error 1950 in "
             "gtid_strict_mode if the source reuses their sequence numbers; switch the mode off "
             "on that replica until it has caught up: `STOP SLAVE; SET GLOBAL "
             "gtid_strict_mode=OFF; START SLAVE`"
         )
-    say(
+    print_stdout(
         f"gave up {escape_and_truncate(gtid_set, _LINE_CHARS_MAX)}: "
         "replicas that have applied these "
         "transactions keep their changes, which the source does not have"
@@ -96,27 +96,27 @@ def _gtids_for_search(text: str) -> str:
 
 
 def _print_lost_transactions(api: "AdminClient", channel: str, gtids: str) -> None:
-    from kingbus.procedures.mistakes.finding import search
+    from kingbus.procedures.mistakes.finding import search_binlog
 
     lines: list[dict[str, Any]] = []
-    last = search(api, channel, {"gtid": gtids}, lines.append, limit=TRANSACTIONS_MAX + 1)
+    last = search_binlog(api, channel, {"gtid": gtids}, lines.append, limit=TRANSACTIONS_MAX + 1)
     found = [line["found"] for line in lines if "found" in line]
     for each in found[:TRANSACTIONS_MAX]:
         cells = [format_table_cell(each[field]) for field in ("time", "gtid", "kind", "tables")]
-        say(
+        print_stdout(
             escape_and_truncate(
                 "  ".join([*cells, f"rows: {format_table_cell(each['rows'])}"]), _LINE_CHARS_MAX
             )
         )
         for line in _describe_transaction_changes(api, channel, each):
-            say(f"    {escape_and_truncate(line, _LINE_CHARS_MAX)}")
+            print_stdout(f"    {escape_and_truncate(line, _LINE_CHARS_MAX)}")
     if len(found) > TRANSACTIONS_MAX:
-        say(
+        print_stdout(
             "and more transactions: "
             f"kingbus binlog find --gtid {quote_shell_word(gtids)}{_format_channel_option(channel)}"
         )
     if last["warning"]:
-        say(
+        print_stdout(
             "some transactions are not shown, because the relay has purged them or never stored "
             f"them: {last['warning']}"
         )

@@ -10,15 +10,15 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.any_member import AnyMember
+from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import say
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.output import print_stdout
 from kingbus.cli.source.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 from kingbus.cli.source.logins import (
     AdminUserOption,
-    Listeners,
+    RelayListenersOption,
     ReplicaUser,
     SaveToDirectoryOption,
     TargetPasswordFile,
@@ -72,10 +72,10 @@ def guard(
     ] = "",
     save_to: SaveToDirectoryOption = Path(),
     replica_user: ReplicaUser = "",
-    listener: Listeners = None,
+    listener: RelayListenersOption = None,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Promote a candidate when the source dies, and keep every server in its role.
@@ -85,13 +85,15 @@ def guard(
     """
     import socket
 
-    from kingbus.procedures.guard.runner import Guard, GuardOptions
+    from kingbus.procedures.guard.runner import FailoverGuard, GuardOptions
     from kingbus.procedures.promotion.runner import PromotionOptions
     from kingbus.procedures.rejoin.runner import RejoinOptions
-    from kingbus.procedures.shared.next_source import Request
+    from kingbus.procedures.shared.next_source import FailoverRequest
 
     def report(line: str) -> None:
-        say(f"{time.strftime('%FT%TZ', time.gmtime())} {add_channel_option(line, channel)}")
+        print_stdout(
+            f"{time.strftime('%FT%TZ', time.gmtime())} {add_channel_option(line, channel)}"
+        )
         sys.stdout.flush()
 
     def promoted(address: str) -> None:
@@ -108,34 +110,36 @@ def guard(
     options = GuardOptions(
         name=f"{socket.gethostname()}/{os.getpid()}",
         candidates=candidates,
-        cool_down=parse_duration_option("--cool-down", cool_down),
-        patience=parse_duration_option("--patience", patience),
-        promotion=PromotionOptions(
-            request=Request(to="", channel=channel),
+        cool_down_seconds=parse_duration_option("--cool-down", cool_down),
+        failover_delay_seconds=parse_duration_option("--patience", patience),
+        promotion_options=PromotionOptions(
+            failover_request=FailoverRequest(candidate_address="", channel=channel),
             account=account,
-            seconds=DEFAULT_PROMOTE_WAIT_SECONDS,
-            listeners=listeners,
+            timeout_seconds=DEFAULT_PROMOTE_WAIT_SECONDS,
+            relay_addresses=listeners,
             by_guard=True,
         ),
-        rejoin=RejoinOptions(
+        rejoin_options=RejoinOptions(
             address="",
             account=account,
             channel=channel,
-            rewinds=True,
+            undo_unreplicated=True,
             only_unconfirmed=True,
             save_to=save_to,
             replica_user=replica_login(replica_user),
             listeners=listeners,
         ),
-        promoted=promoted,
+        after_promotion_hook=promoted,
     )
     with ExitStack() as stack, interruptible():
-        Guard(_connect_when_relay_is_up(stack, admin, token_file, report), options, report).run()
+        FailoverGuard(
+            _connect_when_relay_is_up(stack, admin, token_file, report), options, report
+        ).run()
 
 
 def _connect_when_relay_is_up(
     stack: ExitStack, admin: str, token_file: Path | None, report: Callable[[str], None]
-) -> AnyMember:
+) -> ClusterConnection:
     """Connect to the cluster, retrying until a node answers, because a guard may be started before
     the node.
     """
@@ -145,8 +149,8 @@ def _connect_when_relay_is_up(
     while True:
         try:
             with ExitStack() as attempt:
-                AnyMember(attempt, admin, token_file)
-            return AnyMember(stack, admin, token_file)
+                ClusterConnection(attempt, admin, token_file)
+            return ClusterConnection(stack, admin, token_file)
         except NoReplyError as error:
             if error.explain() != said:
                 said = error.explain()

@@ -15,14 +15,14 @@ import typer
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import build_login_policy
 from kingbus.texts import add_channel_option
 
 if TYPE_CHECKING:
     from kingbus.inputs.addresses import Address
     from kingbus.security.secrets import Secret
-    from kingbus.servers.server import Account
+    from kingbus.servers.server import OperatorAccount
 
 AdminUserOption = Annotated[
     str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")
@@ -43,7 +43,7 @@ ReplicaUser = Annotated[
         "KINGBUS_SERVER_PASSWORD (default: create a new user, which requires the role admin).",
     ),
 ]
-Listeners = Annotated[
+RelayListenersOption = Annotated[
     list[str] | None,
     typer.Option(
         "--listener",
@@ -63,15 +63,15 @@ SaveToDirectoryOption = Annotated[
 ]
 
 
-def account_of(option: str, user: str, file: Path | None) -> "Account":
+def account_of(option: str, user: str, file: Path | None) -> "OperatorAccount":
     if not user:  # Refuse an empty name, which may come from an unset variable in a script.
         raise UsageError(f"{option} needs the name of a user")
     from kingbus.security.secrets import Secret
-    from kingbus.servers.server import Account
+    from kingbus.servers.server import OperatorAccount
 
     found = password(file, "KINGBUS_TARGET_PASSWORD", "--target-password-file")
     reject_password_in_user_name(option, user, found)
-    return Account(user, Secret(found or ""), build_login_policy())
+    return OperatorAccount(user, Secret(found or ""), build_login_policy())
 
 
 def replica_login(user: str) -> "tuple[str, Secret] | None":
@@ -89,7 +89,7 @@ def address_of(option: str, text: str) -> "Address":
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     try:
-        return Address.entered(
+        return Address.parse_user_input(
             text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT
         )
     except ValueError as error:
@@ -98,7 +98,7 @@ def address_of(option: str, text: str) -> "Address":
 
 def show_notes(notes: Iterable[str], channel: str) -> None:
     for note in notes:
-        complain(f"kingbus: note: {add_channel_option(note, channel)}")
+        print_stderr(f"kingbus: note: {add_channel_option(note, channel)}")
 
 
 @contextmanager

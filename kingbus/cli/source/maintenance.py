@@ -5,11 +5,11 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
-from kingbus.cli.common.output import say
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channel, TokenFile
+from kingbus.cli.common.output import print_stdout
 from kingbus.inputs.values import parse_choice
 
 
@@ -22,7 +22,7 @@ def maintenance(
         typer.Option("--for", metavar="DURATION", help="How long maintenance lasts (default: 1h)."),
     ] = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Keep all guards from promoting or changing servers, as for a planned restart."""
@@ -33,9 +33,11 @@ def maintenance(
     seconds = math.ceil(parse_duration_option("--for", duration or "1h")) if is_on else 0
     if duration is not None and not seconds:
         raise UsageError("--for needs `on`, and a duration above zero")
-    with client(admin, token_file) as api:
+    with create_admin_client(admin, token_file) as api:
         until = api.put_binlog_syncer_maintenance({"seconds": seconds}, channel=channel)
     if is_on:
-        say(f"maintenance is on: no guard promotes or changes a server until {until}")
+        print_stdout(f"maintenance is on: no guard promotes or changes a server until {until}")
     else:
-        say("maintenance is off; a guard may take some seconds to make a restarted source writable")
+        print_stdout(
+            "maintenance is off; a guard may take some seconds to make a restarted source writable"
+        )

@@ -4,14 +4,14 @@ from typing import Annotated
 
 import typer
 
-Mode = Annotated[
+ReplicationModeOption = Annotated[
     str | None,
     typer.Option(
         "--mode",
         help="How to replicate from the source: gtid, or position for a source without GTIDs.",
     ),
 ]
-Tls = Annotated[
+SourceTlsModeOption = Annotated[
     str | None,
     typer.Option(
         "--tls",

@@ -10,19 +10,19 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.any_member import AnyMember, LazyMember
+from kingbus.cli.common.any_member import ClusterConnection, LazyClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
-    Admin,
+    AdminUrlOption,
     Channel,
     LazyAdminUrlOption,
     TokenFile,
 )
-from kingbus.cli.common.output import complain, say
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.source.logins import (
     AdminUserOption,
-    Listeners,
+    RelayListenersOption,
     ReplicaUser,
     SaveToDirectoryOption,
     TargetPasswordFile,
@@ -54,10 +54,10 @@ def rejoin(
     ] = False,
     save_to: SaveToDirectoryOption = Path(),
     replica_user: ReplicaUser = "",
-    listener: Listeners = None,
+    listener: RelayListenersOption = None,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Make a former source a read-only replica of the relay.
@@ -71,13 +71,13 @@ def rejoin(
         address=str(address_of("HOST:PORT", server)),
         account=account_of("--as", user, target_password_file),
         channel=channel,
-        rewinds=rewind,
+        undo_unreplicated=rewind,
         save_to=save_to,
         replica_user=replica_login(replica_user),
         listeners=[address_of("--listener", each) for each in listener or ()],
     )
     with working(channel) as stack:
-        work = Rejoin(AnyMember(stack, admin, token_file), options, say)
+        work = Rejoin(ClusterConnection(stack, admin, token_file), options, print_stdout)
         work.run()
     show_notes(work.notes, channel)
 
@@ -87,7 +87,7 @@ def fence(
     user: AdminUserOption,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Make a writable server that is not the source read-only. Commits that wait for semi-sync
@@ -98,16 +98,18 @@ def fence(
     address = str(address_of("HOST:PORT", server))
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:
-        runner.fence(AnyMember(stack, admin, token_file), channel, account, address, say)
+        runner.fence(
+            ClusterConnection(stack, admin, token_file), channel, account, address, print_stdout
+        )
     again = add_channel_option(account.command("rejoin", address), channel)
-    say(f"{address} takes no writes from applications; to make it a replica: {again}")
+    print_stdout(f"{address} takes no writes from applications; to make it a replica: {again}")
 
 
 def call_off(
     user: AdminUserOption,
     target_password_file: TargetPasswordFile = None,
     channel: Channel = "",
-    admin: Admin = DEFAULT_ADMIN_URL,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Cancel an unfinished promotion, and leave the old source as it was before."""
@@ -115,7 +117,10 @@ def call_off(
 
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:
-        show_notes(perform(AnyMember(stack, admin, token_file), channel, account, say), channel)
+        show_notes(
+            perform(ClusterConnection(stack, admin, token_file), channel, account, print_stdout),
+            channel,
+        )
 
 
 def semi_sync(
@@ -157,11 +162,17 @@ def semi_sync(
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:
         if is_on:
-            member = AnyMember(stack, admin, token_file)
-            notes = switch_on(member, channel, account, say)
+            member = ClusterConnection(stack, admin, token_file)
+            notes = switch_on(member, channel, account, print_stdout)
             notes += candidate_warnings(member, channel, account)
         else:
-            notes = switch_off(LazyMember(stack, admin, token_file), channel, account, address, say)
+            notes = switch_off(
+                LazyClusterConnection(stack, admin, token_file),
+                channel,
+                account,
+                address,
+                print_stdout,
+            )
     show_notes(notes, channel)
 
 
@@ -180,8 +191,8 @@ def working(channel: str) -> Iterator[ExitStack]:
             yield stack
     except RebuildError as error:
         sys.stdout.flush()
-        complain(f"kingbus: {error}. To rebuild it:")
-        complain(f"  {add_channel_option(error.hint, channel)}")
+        print_stderr(f"kingbus: {error}. To rebuild it:")
+        print_stderr(f"  {add_channel_option(error.hint, channel)}")
         raise typer.Exit(1) from error
     except KingbusError as error:
         sys.stdout.flush()

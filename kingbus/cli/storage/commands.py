@@ -6,11 +6,17 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import summary_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import ConfigFile, Json, KeyFile, TokenFile
-from kingbus.cli.common.output import complain, confirm, say, show_fields, show_json
+from kingbus.cli.common.options import ClusterKeyFileOption, ConfigFile, JsonOutputOption, TokenFile
+from kingbus.cli.common.output import (
+    print_stderr,
+    print_stdout,
+    report_change,
+    show_fields,
+    show_json,
+)
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.work_left import (
     JOIN_OTHER_MEMBERS_STEP,
@@ -31,7 +37,7 @@ storage_group = typer.Typer(
 )
 
 
-class DamagedError(KingbusError):
+class DamagedLogError(KingbusError):
     """The log has a damaged record. The message says where."""
 
 
@@ -44,19 +50,19 @@ class NotConfirmedError(KingbusError):
 @storage_group.command()
 def verify(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
-    key_file: KeyFile = None,
-    as_json: Json = False,
+    key_file: ClusterKeyFileOption = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Check every record of the log, and the database against the log."""
     from kingbus.storage.directory import DataDirectory
-    from kingbus.storage.log_keys import log_keys_of_file
+    from kingbus.storage.log_keys import load_log_keys_from_file
     from kingbus.storage.snapshot_files import can_rebuild_database
 
-    keys = log_keys_of_file(data_dir, key_file)
+    keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
         last = _verify_log(directory.log_path, keys)
         if last.problem is not None:
-            raise DamagedError(
+            raise DamagedLogError(
                 f"{last.path} is damaged: {last.problem}",
                 hint=last.problem.hint or CorruptRecordError.hint,
             )
@@ -85,18 +91,18 @@ def verify(
     cut = format_size(last.tail_bytes)
     tail = f"; {cut} at the end was not synced and will be cut" if last.tail_bytes else ""
     size = format_size(last.total_bytes)
-    say(f"{last.entries} entries in {size}, up to index {last.last_index}{tail}")
+    print_stdout(f"{last.entries} entries in {size}, up to index {last.last_index}{tail}")
     if last.unopened:
-        say(
+        print_stdout(
             f"{last.unopened} of them are sealed and were not opened (these encrypted entries "
             "have correct checksums); --cluster-key-file opens them"
         )
     if unchecked:
-        say(unchecked)
+        print_stdout(unchecked)
     elif applied is None:
-        say("no database: the next start rebuilds it from the log")
+        print_stdout("no database: the next start rebuilds it from the log")
     else:
-        say(f"the database matches the log up to index {applied}")
+        print_stdout(f"the database matches the log up to index {applied}")
 
 
 def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
@@ -106,7 +112,7 @@ def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, 
     skipped.
     """
     from kingbus.relay.check import StateDiffersError, check_state
-    from kingbus.storage.errors import SealedLogError
+    from kingbus.storage.errors import MissingEncryptionKeyError
     from kingbus.storage.log import LogStore
     from kingbus.storage.snapshot_files import can_rebuild_database
     from kingbus.storage.state_store import StateStore
@@ -114,7 +120,7 @@ def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, 
     log_path, state_path = directory.log_path, directory.state_path
     try:
         log = LogStore.open_for_reading(log_path, keys=keys)
-    except SealedLogError as error:
+    except MissingEncryptionKeyError as error:
         return None, f"the database was not checked: {error}; --cluster-key-file opens it"
     try:
         if not state_path.exists():
@@ -156,7 +162,7 @@ def _verify_log(log: Path, keys: Any) -> "VerifyProgress":
 def repair(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     source: Annotated[str, typer.Option("--from", help="Admin URL of a member that is up.")],
-    key_file: KeyFile = None,
+    key_file: ClusterKeyFileOption = None,
     token_file: TokenFile = None,
 ) -> None:
     """Repair damaged parts of a stopped node's log from a peer.
@@ -173,12 +179,12 @@ def repair(
 
     count = 0
     keys = [data_dir / KEY_FILE] if key_file is None else [key_file]
-    with client(source, token_file, key_files=keys) as api:
+    with create_admin_client(source, token_file, key_files=keys) as api:
         for line in repair_directory(data_dir, api, key_file=key_file):
-            say(line)
+            print_stdout(line)
             count += 1
     if not count:
-        say("nothing is damaged")
+        print_stdout("nothing is damaged")
     else:
         print_remaining_steps(["start the node, then compare the members: `kingbus cluster scrub`"])
 
@@ -193,8 +199,8 @@ def recover(
     yes_i_am: Annotated[
         str, typer.Option("--yes-i-am", help="The node's name, to confirm without a terminal.")
     ] = "",
-    key_file: KeyFile = None,
-    as_json: Json = False,
+    key_file: ClusterKeyFileOption = None,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Recover from a lost majority: one stopped node becomes a new cluster."""
     from kingbus.offline.force_new_cluster import examine_member
@@ -210,8 +216,8 @@ def recover(
         else:
             show_fields(summary_fields(member.summary))
         _confirm_node_name(member.name, yes_i_am)
-        cluster_id = member.force()
-    complain(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
+        cluster_id = member.create_new_cluster()
+    print_stderr(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
     print_remaining_steps(
         [
             "never start an old member again: a majority of them would form the old cluster",
@@ -262,7 +268,7 @@ def restore(
             "copy, although archive.to differs from --from.",
         ),
     ] = False,
-    as_json: Json = False,
+    as_json: JsonOutputOption = False,
 ) -> None:
     """Create the data directory of a new cluster's first node from an archive, after all nodes were
     lost.
@@ -276,9 +282,9 @@ def restore(
         show_json(summary)
     else:
         show_fields(summary_fields(summary))
-    confirm(f"restored the archive into {summary['data_dir']}", as_json=as_json)
+    report_change(f"restored the archive into {summary['data_dir']}", as_json=as_json)
     for note in notes:
-        complain(note)
+        print_stderr(note)
     print_remaining_steps(steps)
 
 

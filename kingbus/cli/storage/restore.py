@@ -12,7 +12,7 @@ from typing import Any, Final
 from pydantic import ValidationError
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.output import complain
+from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.work_left import (
     JOIN_OTHER_MEMBERS_STEP,
@@ -43,7 +43,7 @@ def restored(
     from kingbus.admin.api.schema import time_text
     from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, UNKNOWN_BACKUPS_WARNING
     from kingbus.daemon.startup.options import options_of
-    from kingbus.daemon.trial import TRIAL_WARNING_TEXT, place_of
+    from kingbus.daemon.trial import TRIAL_WARNING_TEXT, normalize_archive_location
     from kingbus.offline.restore import prepare_restore
 
     configured = load(file)
@@ -55,43 +55,47 @@ def restored(
     except ConfigError as error:
         raise UsageError(f"{file}: {error}") from None
     found = prepare_restore(
-        options, first=first_file, last=last_file, takes_over=takes_over, report=complain
+        options, first=first_file, last=last_file, takes_over=takes_over, report=print_stderr
     )
     plan = found.plan
     try:
-        with _show_restore_progress(plan.bytes) as advance:
-            for count in found.steps:
+        with _show_restore_progress(plan.total_bytes) as advance:
+            for count in found.write_steps:
                 advance(count)
     except KeyboardInterrupt:
-        complain("interrupted: repeat the command before you start the node")
+        print_stderr("interrupted: repeat the command before you start the node")
         raise
-    newest = found.newest
+    newest = found.newest_binlog_file
     summary = {
         "name": config.name,
         "data_dir": str(config.data_dir),
-        "files": len(plan.files),
-        "first_file": plan.files[0].row.served_name,
+        "files": len(plan.files_to_restore),
+        "first_file": plan.files_to_restore[0].row.served_name,
         "last_file": newest.row.served_name,
         "last_position": newest.row.end_position,
         "last_time": time_text(newest.row.last_time),
         "executed_gtid_set": str(newest.after),
-        "files_only_in_archive": len(plan.left),
+        "files_only_in_archive": len(plan.files_left_in_archive),
         "backups": len(plan.backups.keys() - {UNKNOWN_BACKUPS_NAME}),
     }
-    is_growing = newest.size > plan.files[-1].size
+    is_growing = newest.size > plan.files_to_restore[-1].size
     notes = [UNKNOWN_BACKUPS_WARNING] if UNKNOWN_BACKUPS_NAME in plan.backups else []
-    if plan.filtered is None:
+    if plan.filtered_replicas is None:
         notes.append(
             "the archive does not say whether any server has only some tables, from --tables or "
             "recover run --only: the cluster would accept such an incomplete server as the "
             "source, so never choose one"
         )
-    if not takes_over and place_of(configured.archive) != place_of(config.archive):
+    if not takes_over and normalize_archive_location(
+        configured.archive
+    ) != normalize_archive_location(config.archive):
         notes.append(
             "unless archive.to names that archive (the one given with --from) at the node's "
             f"first start, {TRIAL_WARNING_TEXT}"
         )
-    changes = _config_change_steps(configured, config, left=len(plan.left), is_growing=is_growing)
+    changes = _config_change_steps(
+        configured, config, left=len(plan.files_left_in_archive), is_growing=is_growing
+    )
     last_source = plan.sources[newest.row.epoch].source_address
     steps = [
         *changes,
@@ -207,6 +211,6 @@ def _show_restore_progress(total: int) -> Iterator[Callable[[int], None]]:
         done += count
         if time.monotonic() - reported_at >= PROGRESS_REPORT_SECONDS:
             reported_at = time.monotonic()
-            complain(f"restored {done >> 20} of {total >> 20} MiB")
+            print_stderr(f"restored {done >> 20} of {total >> 20} MiB")
 
     yield advance

@@ -2,7 +2,7 @@
 
 The password in the log has precedence. The configured ("given") password is stored only if it has
 changed since this node last read it, and so never overrides a later change in the log. While the
-two passwords differ, `ConfiguredPassword.warning` reports the difference.
+two passwords differ, `ConfiguredPassword.describe_mismatch` reports the difference.
 """
 
 import math
@@ -13,9 +13,9 @@ import trio
 from kingbus import log
 from kingbus.admin.api.errors import UnavailableError, status_of
 from kingbus.backoff import Backoff
-from kingbus.daemon.configured.password_memory import PasswordMemory
+from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.errors import KingbusError
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.security.secrets import Secret
 
 _log = log.get_logger("daemon")
@@ -30,7 +30,7 @@ because MySQL may lock an account after repeated failed logins.
 class StoredPassword(Protocol):
     """The operations that `ConfiguredPassword` needs on a password that is stored in the log."""
 
-    def password(self) -> object | None:
+    def current_value(self) -> object | None:
         """Return the password stored in the Raft log, or its hash, so that callers can detect a
         change. Return None if no password is stored.
         """
@@ -53,7 +53,8 @@ class ConfiguredPassword:
     """Watches one password from a file or environment variable, and writes the password to the Raft
     log when the operator has changed it.
 
-    `name` is the key under which `PasswordMemory` keeps a digest of the last value that was read.
+    `name` is the key under which `PasswordDigestStore` keeps a digest of the last value that was
+    read.
     """
 
     def __init__(
@@ -61,8 +62,8 @@ class ConfiguredPassword:
         name: str,
         *,
         stored: StoredPassword,
-        memory: PasswordMemory,
-        runner: Runner,
+        memory: PasswordDigestStore,
+        runner: ThreadRunner,
         counts_first: bool = False,
     ) -> None:
         """Create the tracker for one password from a file or environment variable.
@@ -86,7 +87,7 @@ class ConfiguredPassword:
         self._next_try = -math.inf
         self._backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
 
-    def give(self, password: Secret | None, origin: str) -> None:
+    def set_configured_password(self, password: Secret | None, origin: str) -> None:
         """Set the password that was just read from the configuration. `origin` is the name of the
         file or environment variable that contained the password.
         """
@@ -98,7 +99,7 @@ class ConfiguredPassword:
         self._next_try = -math.inf
         self._backoff.reset()
 
-    def warning(self) -> str:
+    def describe_mismatch(self) -> str:
         """Return a warning if the configured password is not in use because the Raft log holds a
         different password. Otherwise return an empty string.
         """
@@ -113,7 +114,7 @@ class ConfiguredPassword:
             "which has precedence as the cluster's replicated configuration"
         )
 
-    async def step(self) -> None:
+    async def store_if_changed(self) -> None:
         """Write the configured password to the Raft log if it has changed since this node last read
         it, and differs from the password in the log.
         """
@@ -121,7 +122,7 @@ class ConfiguredPassword:
             await self._compare_and_store()
 
     async def _compare_and_store(self) -> None:
-        given, stored = self._given, self._stored.password()
+        given, stored = self._given, self._stored.current_value()
         if given is None or stored is None:
             self._differs = False
             return
@@ -132,7 +133,7 @@ class ConfiguredPassword:
 
     async def _store_configured_password(self, given: Secret) -> None:
         if self._is_refused:
-            self._next_try = trio.current_time() + self._backoff.next()
+            self._next_try = trio.current_time() + self._backoff.next_delay()
             if not await self._stored.may_retry():
                 return
         try:
@@ -145,7 +146,7 @@ class ConfiguredPassword:
                 # The next call retries without a delay.
                 return
             if self._refusal != known:
-                _log.warning(self.warning())
+                _log.warning(self.describe_mismatch())
             self._next_try = max(self._next_try, trio.current_time() + RETRY_SECONDS_MIN)
         else:
             self._refusal = ""
@@ -155,22 +156,26 @@ class ConfiguredPassword:
         """Decide whether the password from the configuration has to replace the password in the
         Raft log.
 
-        If not, record the configured password's digest in `PasswordMemory`, so that a later change
-        of the password can be detected.
+        If not, record the configured password's digest in `PasswordDigestStore`, so that a later
+        change of the password can be detected.
         """
         is_first = self._compared is None
         differs = not await self._stored.matches(given)
-        held = await self._runner(self._memory.held, self._name, given) if is_first else None
+        held = (
+            await self._runner(self._memory.matches_remembered_password, self._name, given)
+            if is_first
+            else None
+        )
         # The configured password may replace the stored password only right after it was read. If
         # the two differ later, somebody has changed the password in the Raft log, and that change
         # must not be undone.
         is_due = differs and is_first and (self._counts_first if held is None else not held)
         if not is_due and not held:
-            await self._runner(self._memory.keep, self._name, given)
+            await self._runner(self._memory.remember_password, self._name, given)
         if given is not self._given:
             # Discard the comparison's result, because the password file was reloaded while the
             # comparison ran.
             return
         self._compared, self._differs, self._is_due, self._refusal = stored, differs, is_due, ""
-        if warning := self.warning():
+        if warning := self.describe_mismatch():
             _log.warning(warning)

@@ -20,15 +20,15 @@ from kingbus.admin.service.operations import Operations
 from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
 from kingbus.config import TlsOptions as ConfiguredTls
 from kingbus.config.credentials import SERVER_PASSWORD_VARIABLE, SOURCE_PASSWORD_VARIABLE
-from kingbus.daemon.configured.password_memory import PasswordMemory
-from kingbus.daemon.startup.options import Options
+from kingbus.daemon.configured.password_memory import PasswordDigestStore
+from kingbus.daemon.startup.options import NodeOptions
 from kingbus.errors import ConfigProblem, KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import Secret
 from kingbus.servers.session_plan import connect_timeout_for_storage, source_config_problem
 from kingbus.source.monitor.group_role import encode_follow_option
@@ -40,27 +40,28 @@ _log = log.get_logger("daemon")
 class ChannelSettings:
     """The configuration of one channel.
 
-    `key` is the prefix of the channel's configuration keys in messages, such as `channels.shop.`.
+    `config_key_prefix` is the prefix of the channel's configuration keys in messages, such as
+    `channels.shop.`.
     """
 
-    key: str = ""
+    config_key_prefix: str = ""
     source: SourceConfig | None = None
     source_password: Secret | None = None
-    source_password_in: str = ""
+    source_password_origin: str = ""
     """The name of the file or environment variable that contains the source's password."""
     listen: Address | None = None
     advertise: Address | None = None
     """Where replicas reach the listener; port 0 means the listener's own port."""
-    user: str = ""
+    listener_user: str = ""
     server_password: Secret | None = None
-    server_password_in: str = ""
-    arguments_win: bool = False
+    server_password_origin: str = ""
+    overrides_stored_settings: bool = False
     """Whether these settings override the settings stored in the Raft log. That is the case for the
     command-line arguments of a standalone node.
     """
 
 
-def channel_settings(options: Options, name: str) -> ChannelSettings:
+def channel_settings(options: NodeOptions, name: str) -> ChannelSettings:
     """Return the configured settings of the channel `name`.
 
     Named channels are configured under the key `channels`.
@@ -69,15 +70,15 @@ def channel_settings(options: Options, name: str) -> ChannelSettings:
     if not name:
         source, server = config.source, config.server
         return ChannelSettings(
-            source=_to_stored_source_config(source, config.tls_of(source)),
+            source=_to_stored_source_config(source, config.source_tls_options(source)),
             source_password=credentials.source_password,
-            source_password_in=_password_origin(source, SOURCE_PASSWORD_VARIABLE),
+            source_password_origin=_password_origin(source, SOURCE_PASSWORD_VARIABLE),
             listen=server.addr if server is not None else None,
             advertise=server.advertise if server is not None else None,
-            user=server.user if server is not None else "",
+            listener_user=server.user if server is not None else "",
             server_password=credentials.server_password,
-            server_password_in=_password_origin(server, SERVER_PASSWORD_VARIABLE),
-            arguments_win=options.standalone,
+            server_password_origin=_password_origin(server, SERVER_PASSWORD_VARIABLE),
+            overrides_stored_settings=options.standalone,
         )
     section = next((each for each in config.channels if each.name == name), None)
     advertise = config.server.advertise if config.server is not None else None
@@ -86,15 +87,15 @@ def channel_settings(options: Options, name: str) -> ChannelSettings:
     if section is None:
         return ChannelSettings(advertise=advertise)
     return ChannelSettings(
-        key=f"channels.{name}.",
-        source=_to_stored_source_config(section.source, config.tls_of(section.source)),
+        config_key_prefix=f"channels.{name}.",
+        source=_to_stored_source_config(section.source, config.source_tls_options(section.source)),
         source_password=credentials.channels[name].source_password,
-        source_password_in=_password_origin(section.source),
+        source_password_origin=_password_origin(section.source),
         listen=section.server.addr if section.server is not None else None,
         advertise=(section.server.advertise if section.server is not None else None) or advertise,
-        user=section.server.user if section.server is not None else "",
+        listener_user=section.server.user if section.server is not None else "",
         server_password=credentials.channels[name].server_password,
-        server_password_in=_password_origin(section.server),
+        server_password_origin=_password_origin(section.server),
     )
 
 
@@ -125,7 +126,7 @@ class SourcePassword:
         self._source = source
         self._operations = operations
 
-    def password(self) -> Secret | None:
+    def current_value(self) -> Secret | None:
         """Return the source server's password from the Raft log, or None if the log's source uses
         another user than the configuration file does.
         """
@@ -133,7 +134,7 @@ class SourcePassword:
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` is the stored password."""
-        return self.password() == password
+        return self.current_value() == password
 
     async def replace(self, password: Secret) -> None:
         """Have the leader test `password` at the source server and store it in the Raft log. Raises
@@ -160,12 +161,12 @@ class ListenerPassword:
     `StoredPassword`.
     """
 
-    def __init__(self, user: str, listener: ListenerControl, runner: Runner) -> None:
+    def __init__(self, user: str, listener: ListenerControl, runner: ThreadRunner) -> None:
         self._user = user
         self._listener = listener
         self._runner = runner
 
-    def password(self) -> bytes | None:
+    def current_value(self) -> bytes | None:
         """Return the stored hash of the password with which replicas log in, or None if the Raft
         log has no such user for this node's listener.
         """
@@ -217,7 +218,7 @@ class ConfiguredSource:
         self._is_stored = False
         self._difference_logged = ""
 
-    async def store(self) -> None:
+    async def store_initial_settings(self) -> None:
         """On the leader, write the configuration file's source settings to the Raft log if the log
         has never had a source.
 
@@ -230,21 +231,21 @@ class ConfiguredSource:
         await self._source.record_flavor()
         if configured is None:
             return
-        await self._keys.wait()
+        await self._keys.wait_for_cluster_key()
         given = self._settings.source_password
         password = given.reveal() if given is not None else ""
         if self._source.has_never_stored_source:
             await self._source.store_initial_source(configured, password)
-        elif self._settings.arguments_win and not self._is_stored:
+        elif self._settings.overrides_stored_settings and not self._is_stored:
             await self._source.replace(configured, password)
         self._is_stored = True
-        difference = self.difference()
+        difference = self.describe_mismatch()
         if difference != self._difference_logged:
             self._difference_logged = difference
             if difference:
                 _log.warning(difference)
 
-    def difference(self) -> str:
+    def describe_mismatch(self) -> str:
         """Return a warning if the source settings in the configuration file differ from the
         settings in the Raft log. Otherwise return an empty string.
         """
@@ -252,7 +253,8 @@ class ConfiguredSource:
         if configured is None or stored is None or self._source.is_stored(configured, None):
             return ""
         return (
-            f"{self._settings.key}source: the configuration file differs from the log (the "
+            f"{self._settings.config_key_prefix}source: the "
+            "configuration file differs from the log (the "
             "cluster's replicated settings), which has precedence"
         )
 
@@ -269,10 +271,10 @@ class ConfiguredChannels:
         config: Config,
         *,
         node: RaftDriver,
-        relays: Relays,
+        relays: RelayStateMachine,
         operations: Callable[[], Operations],
-        passwords: PasswordMemory,
-        runner: Runner,
+        passwords: PasswordDigestStore,
+        runner: ThreadRunner,
     ) -> None:
         self._passwords = passwords
         self._runner = runner
@@ -282,7 +284,7 @@ class ConfiguredChannels:
         self._relays = relays
         self._operations = operations
 
-    async def store(self) -> None:
+    async def add_missing_channels(self) -> None:
         """On the leader, create each replication channel that is in the configuration file but has
         never been in the Raft log.
 
@@ -291,7 +293,9 @@ class ConfiguredChannels:
         """
         removed = frozenset(self._removed_channel_names)
         if removed != self._forgotten:
-            await self._runner(self._passwords.forget, [f"channels.{name}." for name in removed])
+            await self._runner(
+                self._passwords.forget_by_name_prefix, [f"channels.{name}." for name in removed]
+            )
             self._forgotten = removed
         if not self._node.leadership.is_ready:
             return
@@ -304,7 +308,7 @@ class ConfiguredChannels:
         removed = self._relays.state.removed_channels
         return removed.names if removed is not None else ()
 
-    def differences(self) -> Iterator[str]:
+    def removed_channel_warnings(self) -> Iterator[str]:
         """Yield a warning for each channel that is in the configuration file but was removed."""
         for name in self._names:
             if name in self._removed_channel_names:
@@ -320,7 +324,7 @@ def source_problems(config: Config) -> Iterator[ConfigProblem]:
     """
     sections = {f"channels.{at}.source": each.source for at, each in enumerate(config.channels)}
     for key, section in {"source": config.source, **sections}.items():
-        source = _to_stored_source_config(section, config.tls_of(section))
+        source = _to_stored_source_config(section, config.source_tls_options(section))
         if source is not None and source.addresses and (problem := source_config_problem(source)):
             yield ConfigProblem(key=key, message=problem)
 
@@ -362,7 +366,7 @@ class ConfiguredListener:
         self._listener = listener
         self._is_done = False
 
-    async def open(self) -> None:
+    async def open_initial_listener(self) -> None:
         """Open the port for replicas at the configured address, if the Raft log has no listener
         settings for this node yet.
 
@@ -373,16 +377,17 @@ class ConfiguredListener:
         if self._is_done or settings.listen is None or settings.server_password is None:
             return
         if stored is None or (
-            settings.arguments_win and self._listener.find_listener_user(settings.user) is None
+            settings.overrides_stored_settings
+            and self._listener.find_listener_user(settings.listener_user) is None
         ):
-            await self._listener.open(
-                settings.listen, settings.user, settings.server_password.reveal()
+            await self._listener.open_port_at_startup(
+                settings.listen, settings.listener_user, settings.server_password.reveal()
             )
-        elif settings.arguments_win:
-            await self._listener.move(settings.listen)
+        elif settings.overrides_stored_settings:
+            await self._listener.open_port_at_new_address(settings.listen)
         self._is_done = True
 
-    def difference(self) -> str:
+    def describe_mismatch(self) -> str:
         """Return a warning if the configured address or user of the port for replicas differs from
         the settings in the Raft log. Otherwise return an empty string.
         """
@@ -390,9 +395,10 @@ class ConfiguredListener:
         if settings.listen is None or stored is None or not stored.started:
             return ""
         is_there = stored.address == str(settings.listen)
-        if is_there and self._listener.find_listener_user(settings.user) is not None:
+        if is_there and self._listener.find_listener_user(settings.listener_user) is not None:
             return ""
         return (
-            f"{settings.key}server: the configured address or user of this node's listener differ "
+            f"{settings.config_key_prefix}server: the configured "
+            "address or user of this node's listener differ "
             "from the log (the cluster's replicated settings), which has precedence"
         )

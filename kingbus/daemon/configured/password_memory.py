@@ -27,7 +27,7 @@ same as for the passwords of replicas' accounts.
 """
 
 
-class PasswordMemory:
+class PasswordDigestStore:
     """Stores a digest of each configured password, by name, to detect when the password changes.
 
     All methods block, and may be called in any thread.
@@ -38,7 +38,7 @@ class PasswordMemory:
         self._lock = threading.Lock()
         self._digests = self._read()
 
-    def held(self, name: str, password: Secret) -> bool | None:
+    def matches_remembered_password(self, name: str, password: Secret) -> bool | None:
         """Return whether `password` is the one remembered for `name`, or None if there is none."""
         known = self._digests.get(name)
         if known is None:
@@ -46,7 +46,7 @@ class PasswordMemory:
         salt, digest = known[:_SALT_BYTES], known[_SALT_BYTES:]
         return hmac.compare_digest(_scrypt_digest(password, salt), digest)
 
-    def keep(self, name: str, password: Secret) -> None:
+    def remember_password(self, name: str, password: Secret) -> None:
         """Remember `password` for `name`, replacing the previous password. Raises StorageError."""
         salt = secrets.token_bytes(_SALT_BYTES)
         digest = salt + _scrypt_digest(password, salt)
@@ -54,7 +54,7 @@ class PasswordMemory:
             self._digests[name] = digest
             self._write()
 
-    def forget(self, beginnings: Collection[str]) -> None:
+    def forget_by_name_prefix(self, beginnings: Collection[str]) -> None:
         """Forget all passwords whose name starts with one of `beginnings`. Raises StorageError."""
         with self._lock:
             gone = [name for name in self._digests if name.startswith(tuple(beginnings))]

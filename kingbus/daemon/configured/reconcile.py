@@ -11,7 +11,7 @@ import trio
 
 from kingbus import log
 from kingbus.beat import next_aligned_time
-from kingbus.daemon.side_tasks import SideTasks
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import SecretError
 
@@ -24,8 +24,10 @@ RECONCILE_INTERVAL_SECONDS = (
 ReconcileStep = Callable[[], Awaitable[None]]
 
 
-async def reconcile(
-    steps: Mapping[str, ReconcileStep], changed: Callable[[], trio.Event], tasks: SideTasks
+async def run_reconcile_loop(
+    steps: Mapping[str, ReconcileStep],
+    changed: Callable[[], trio.Event],
+    tasks: BackgroundTaskSupervisor,
 ) -> None:
     """Run `steps`, which keep the node in sync with its configuration, after every change and once
     a second, until cancelled.
@@ -37,9 +39,9 @@ async def reconcile(
     while True:
         next_change = changed()
         for what, step in steps.items():
-            if not tasks.is_due(what):
+            if not tasks.is_backoff_over(what):
                 continue
-            with tasks.attempt(what):
+            with tasks.catch_task_failure(what):
                 try:
                     await step()
                 except SecretError:

@@ -13,10 +13,10 @@ import trio
 from kingbus import log
 from kingbus.config import Config
 from kingbus.config.credentials import Credentials, read_credentials
-from kingbus.daemon.side_tasks import SideTasks
-from kingbus.daemon.startup.signals import Stop
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
+from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.errors import ConfigError, KingbusError
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -34,7 +34,7 @@ class PasswordReloader:
         config: Config,
         *,
         take: Callable[[Credentials], Awaitable[Sequence[str]]],
-        runner: Threads,
+        runner: BlockingCallRunner,
     ) -> None:
         self._config = config
         self._take = take
@@ -58,7 +58,11 @@ class PasswordReloader:
         return left
 
     async def run(
-        self, stop: Stop, tasks: SideTasks, *, task_status: trio.TaskStatus[None]
+        self,
+        stop: ShutdownRequest,
+        tasks: BackgroundTaskSupervisor,
+        *,
+        task_status: trio.TaskStatus[None],
     ) -> None:
         """Reload the passwords on each SIGHUP, until cancelled.
 
@@ -73,7 +77,7 @@ class PasswordReloader:
                     return
                 # Catch failures here instead of restarting the whole task: while no handler is
                 # installed, SIGHUP would end the process.
-                with tasks.attempt("reload"):
+                with tasks.catch_task_failure("reload"):
                     try:
                         await self.reload()
                     except ConfigError as error:

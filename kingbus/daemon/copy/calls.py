@@ -3,7 +3,7 @@ the donor. All methods are safe to repeat.
 | method | request, in JSON | reply |
 |---|---|---|
 | `copy-standing` | nothing | a `DonorStatus`, in JSON |
-| `copy-offer` | `token`, which identifies this download | the encoded `Offer` (list of files) |
+| `copy-offer` | `token`, which identifies this download | the encoded `CopyManifest` (file list) |
 | `copy-read` | `token`, `name`, `offset`, `length` | QUIET or BUSY, then at most `length` bytes |
 | `copy-end` | `token`; `damaged`, the index of a corrupt Raft entry | nothing |
 """

@@ -14,7 +14,7 @@ instead of replaying the entries.
 Replaying this many entries takes about 3 s, several times as long as the internal restart that
 installs a copy.
 """
-INDEX_ROWS_PER_REPLAY: Final = 20
+REPLAY_TO_INDEX_COPY_COST_RATIO: Final = 20
 """The cost of replaying one Raft entry, relative to the cost of copying that entry's rows in a
 peer's index database. This lower bound is used to decide whether copying a peer's files is cheaper
 than replaying the log.
@@ -49,7 +49,7 @@ def is_copy_worthwhile(peer: DonorStatus, *, applied: int, entries_min: int) -> 
     """
     start = peer.first - 1
     lacking, held = peer.applied - max(applied, start), max(0, applied - start)
-    return lacking >= entries_min + held // INDEX_ROWS_PER_REPLAY
+    return lacking >= entries_min + held // REPLAY_TO_INDEX_COPY_COST_RATIO
 
 
 def rank_donors(

@@ -18,11 +18,11 @@ from kingbus import log
 from kingbus.beat import next_aligned_time
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.state.command import SEGMENT_COPY_VERSION
-from kingbus.storage.copy.donor import Donor
-from kingbus.storage.copy.errors import StaleOfferError
+from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY
+from kingbus.storage.copy.donor import FileCopyDonor
+from kingbus.storage.copy.errors import StaleCopyManifestError
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
@@ -45,12 +45,12 @@ download its data files.
 
 
 @dataclass(slots=True, kw_only=True)
-class _OpenOffer:
+class _ActiveFileOffer:
     token: int
-    donor: Donor
-    used_at: float
-    held_bytes: int = 0
-    reading: trio.Lock = field(default_factory=trio.Lock)
+    file_reader: FileCopyDonor
+    last_request_at: float
+    retained_disk_bytes: int = 0
+    read_lock: trio.Lock = field(default_factory=trio.Lock)
     """Serializes the file reads of one downloading peer, so that the peer occupies at most one
     thread of the node's shared pool.
     """
@@ -73,7 +73,7 @@ class DonorService:
         database: StateStore,
         lowest_version: Callable[[], int],
         are_commits_waiting: Callable[[], bool],
-        runner: Runner,
+        runner: ThreadRunner,
     ) -> None:
         self._data_dir = data_dir
         self._node = node
@@ -82,7 +82,7 @@ class DonorService:
         self._lowest_version = lowest_version
         self._are_commits_waiting = are_commits_waiting
         self._runner = runner
-        self._gifts: dict[int, _OpenOffer] = {}
+        self._gifts: dict[int, _ActiveFileOffer] = {}
         self._offering = trio.Lock()
         self._seen_applied = 0
         self._busy_until = float("-inf")
@@ -103,23 +103,23 @@ class DonorService:
                         await self._should_end_offer(member_id, gift)
                         and self._gifts.get(member_id) is gift
                     ):
-                        await self._end(member_id)
+                        await self._close_offer(member_id)
                 await self._account_for_offered_bytes()
         finally:
             with trio.CancelScope(shield=True):
                 async with self._offering:
                     for member_id in list(self._gifts):
-                        await self._end(member_id)
+                        await self._close_offer(member_id)
 
-    async def _should_end_offer(self, member_id: int, gift: _OpenOffer) -> bool:
-        is_idle = trio.current_time() > gift.used_at + OFFER_IDLE_SECONDS_MAX
-        if is_idle or self._node.peers.has_ended(member_id):
+    async def _should_end_offer(self, member_id: int, gift: _ActiveFileOffer) -> bool:
+        is_idle = trio.current_time() > gift.last_request_at + OFFER_IDLE_SECONDS_MAX
+        if is_idle or self._node.peers.is_process_down(member_id):
             return True
-        gift.held_bytes = await self._runner(gift.donor.held_bytes)
-        return gift.held_bytes > self._store.index_bytes + 2 * self._store.segment_bytes
+        gift.retained_disk_bytes = await self._runner(gift.file_reader.deleted_open_file_bytes)
+        return gift.retained_disk_bytes > self._store.index_bytes + 2 * self._store.segment_bytes
 
     async def _account_for_offered_bytes(self) -> None:
-        held = sum(each.held_bytes for each in self._gifts.values())
+        held = sum(each.retained_disk_bytes for each in self._gifts.values())
         if held:
             # Ignore a disk error here, because the next write to the log reports it.
             with suppress(OSError):
@@ -127,20 +127,20 @@ class DonorService:
         else:
             self._store.reserve_temporary_space(0, to="offers")
 
-    async def _end(self, member_id: int) -> None:
+    async def _close_offer(self, member_id: int) -> None:
         if (gift := self._gifts.pop(member_id, None)) is not None:
             with trio.CancelScope(shield=True):
-                await self._runner(gift.donor.close)
+                await self._runner(gift.file_reader.close)
 
     def _reason_not_to_donate(self) -> str:
         node = self._node
-        if self._lowest_version() < SEGMENT_COPY_VERSION:
+        if self._lowest_version() < MIN_VERSION_FOR_SEGMENT_COPY:
             # Serve no data files during a rolling upgrade, because the downloading member could
             # still be downgraded to a version that cannot read the copied files.
             return "data files cannot be copied while a member runs an older version of kingbus"
-        if self._store.damage or self._database.damage:
+        if self._store.corruption_message or self._database.corruption_message:
             return "the peer cannot be copied from, because its files are damaged"
-        if node.gate.is_copying or node.is_behind_members or node.status().is_installing:
+        if node.gate.is_copying or node.is_behind_known_membership or node.status().is_installing:
             return "the peer cannot be copied from, because it is catching up itself"
         return ""
 
@@ -157,12 +157,16 @@ class DonorService:
     async def _handle_offer(self, caller: int, body: bytes) -> bytes:
         token = _request(body, token=int)["token"]
         async with self._offering:
-            await self._end(caller)
+            await self._close_offer(caller)
             if refusal := self._reason_not_to_donate():
                 raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, refusal)
             with _refuse_call_on_storage_error():
-                donor = await self._runner(Donor, self._data_dir, self._store, self._database)
-            self._gifts[caller] = _OpenOffer(token=token, donor=donor, used_at=trio.current_time())
+                donor = await self._runner(
+                    FileCopyDonor, self._data_dir, self._store, self._database
+                )
+            self._gifts[caller] = _ActiveFileOffer(
+                token=token, file_reader=donor, last_request_at=trio.current_time()
+            )
         self._seen_applied = self._node.applied
         _log.info("offering files", member=f"{caller:x}", index=donor.offer.applied)
         return donor.offer.encode()
@@ -179,38 +183,38 @@ class DonorService:
         length = min(
             asked["length"], calls.BUSY_READ_BYTES_MAX if is_busy else calls.READ_BYTES_MAX
         )
-        async with gift.reading:
+        async with gift.read_lock:
             donor = self._require_open_offer(
                 caller,
                 asked["token"],
                 # Look up the peer's download again, because its files may have been released during
                 # the wait for the lock.
-            ).donor
+            ).file_reader
             with _refuse_call_on_storage_error():
                 data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
     async def _handle_end(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int)
-        donor = self._require_open_offer(caller, asked["token"]).donor
+        donor = self._require_open_offer(caller, asked["token"]).file_reader
         del self._gifts[caller]
         try:
             if isinstance(index := asked.get("damaged"), int):
                 with _refuse_call_on_storage_error():
-                    await self._runner(donor.check, index)
+                    await self._runner(donor.check_reported_damage, index)
         finally:
             with trio.CancelScope(shield=True):
                 await self._runner(donor.close)
         return b""
 
-    def _require_open_offer(self, caller: int, token: int) -> _OpenOffer:
+    def _require_open_offer(self, caller: int, token: int) -> _ActiveFileOffer:
         gift = self._gifts.get(caller)
         if gift is None or gift.token != token:
             raise CallRefusedError(
                 calls.EXPIRED_OFFER_STATUS,
                 "the donor no longer holds the files for this download: the offer has ended",
             )
-        gift.used_at = trio.current_time()
+        gift.last_request_at = trio.current_time()
         return gift
 
 
@@ -232,7 +236,7 @@ def _request(body: bytes, **types: type) -> dict[str, Any]:
 def _refuse_call_on_storage_error() -> Iterator[None]:
     try:
         yield
-    except StaleOfferError as error:
+    except StaleCopyManifestError as error:
         raise CallRefusedError(calls.EXPIRED_OFFER_STATUS, str(error)) from error
     except StorageError as error:
         raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, str(error)) from error

@@ -14,13 +14,13 @@ import trio
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, ReadAhead
+from kingbus.daemon.copy.read_ahead import BUFFERED_READS_MAX, FileRangePrefetcher
 from kingbus.health.summary import describe_copy_progress
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.offer import Offer
-from kingbus.storage.copy.staging import MissingRange, Staging
+from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
+from kingbus.storage.copy.offer import CopyManifest
+from kingbus.storage.copy.staging import FileRangeToFetch, Staging
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.transport.errors import PeerUnreachableError, TransportError
@@ -43,7 +43,7 @@ class StagedCopy:
     deleted to make space.
     """
 
-    offer: Offer
+    offered_files: CopyManifest
     donor: str
     needs_trim: bool
 
@@ -63,7 +63,7 @@ class Download:
         *,
         token: int,
         transport: Transport,
-        runner: Runner,
+        runner: ThreadRunner,
         round_trip_seconds: float,
         chunk_bytes: int,
     ) -> None:
@@ -85,7 +85,9 @@ class Download:
         Raises a StorageError or TransportError on failure. Files that were already downloaded are
         kept for the next attempt.
         """
-        offer = Offer.decode(await self._call(calls.OFFER_FILES_METHOD, OFFER_CALL_SECONDS_MAX))
+        offer = CopyManifest.decode(
+            await self._call(calls.OFFER_FILES_METHOD, OFFER_CALL_SECONDS_MAX)
+        )
         damaged = None
         try:
             staging = await self._runner(partial(Staging, data_dir, offer, store, keys=keys))
@@ -100,16 +102,16 @@ class Download:
             damaged = error.index
             raise
         finally:
-            with suppress(TransportError, StaleOfferError, UnfitOfferError):
+            with suppress(TransportError, StaleCopyManifestError, UnusableDonorError):
                 await self._call(calls.END_OFFER_METHOD, END_CALL_SECONDS_MAX, damaged=damaged)
-        return StagedCopy(offer=offer, donor=self._donor, needs_trim=needs_trim)
+        return StagedCopy(offered_files=offer, donor=self._donor, needs_trim=needs_trim)
 
     async def _download_files(self, staging: Staging) -> None:
         self._began = trio.current_time()
         self._note_progress(staging)
         failure = None
         async with trio.open_nursery() as nursery:
-            reads = ReadAhead(
+            reads = FileRangePrefetcher(
                 nursery,
                 self._read,
                 round_trip_seconds=self._round_trip_seconds,
@@ -125,23 +127,23 @@ class Download:
         if failure is not None:
             raise failure
 
-    async def _store_files(self, staging: Staging, reads: ReadAhead) -> None:
-        while (wanted := await self._runner(staging.wanted)) is not None:
+    async def _store_files(self, staging: Staging, reads: FileRangePrefetcher) -> None:
+        while (wanted := await self._runner(staging.next_range_to_fetch)) is not None:
             # Update the download progress before reading, because an earlier attempt may already
             # have fetched a part of this file.
             self._note_progress(staging)
-            reads.plan(
+            reads.set_ranges_to_fetch(
                 [wanted, *await self._runner(staging.list_files_to_prefetch, BUFFERED_READS_MAX)]
             )
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
-                data = await reads.take()
+                data = await reads.wait_for_next_bytes()
                 await self._runner(staging.write, wanted.name, offset, data)
                 offset += len(data)
                 self._fetched += len(data)
                 self._note_progress(staging)
 
-    async def _read(self, part: MissingRange) -> bytes:
+    async def _read(self, part: FileRangeToFetch) -> bytes:
         return await self._call(
             calls.READ_FILE_METHOD,
             READ_SECONDS_MAX,
@@ -169,7 +171,7 @@ class Download:
             case 200:
                 return reply.body
             case calls.EXPIRED_OFFER_STATUS:
-                raise StaleOfferError(reply.message)
+                raise StaleCopyManifestError(reply.message)
             case calls.UNUSABLE_DONOR_STATUS:
-                raise UnfitOfferError(reply.message)
+                raise UnusableDonorError(reply.message)
         raise PeerUnreachableError(reply.message)

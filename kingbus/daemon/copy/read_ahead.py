@@ -16,8 +16,8 @@ import trio
 
 from kingbus.broadcast import Broadcast
 from kingbus.daemon.copy import calls
-from kingbus.storage.copy.errors import UnfitOfferError
-from kingbus.storage.copy.staging import MissingRange
+from kingbus.storage.copy.errors import UnusableDonorError
+from kingbus.storage.copy.staging import FileRangeToFetch
 from kingbus.storage.errors import StorageError
 from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
@@ -38,7 +38,7 @@ INITIAL_READS_IN_FLIGHT: Final = 4
 """The limit of parallel read requests at the start of a download from a peer, before the first
 reply shows how fast the network is.
 """
-QUIET_READS_MIN: Final = 4
+IDLE_DONOR_READS_IN_FLIGHT_MIN: Final = 4
 """The fewest parallel read requests to a peer that is not handling semi-sync commits, so that the
 peer can read files while this member writes them.
 """
@@ -56,14 +56,14 @@ SLOW_READ_SECONDS: Final = 2.5
 """If a read request to a peer takes longer than this, the network counts as congested and fewer
 requests are sent in parallel. The value is a quarter of the request's timeout.
 """
-BUSY_QUEUE_SECONDS: Final = 0.25
+BUSY_READ_DELAY_SECONDS_MAX: Final = 0.25
 """While the peer handles semi-sync commits, a file read that exceeds the round-trip time by this
 much already signals congestion.
 
 The limit is strict because Raft's appends and heartbeats may share the network link and would be
 delayed too.
 """
-PAUSE_FACTOR: Final = 2.0
+BUSY_PAUSE_TO_READ_TIME_RATIO: Final = 2.0
 """While the peer handles semi-sync commits, each read of its files is followed by a pause of this
 many times the read's duration.
 
@@ -73,21 +73,23 @@ that time.
 PAUSE_SECONDS_MAX: Final = 0.05
 
 
-class ReadWindow:
+class ParallelReadLimiter:
     """Decides how many read requests may run in parallel while a member downloads a peer's data
     files, based on the round-trip time and on how quickly replies arrive.
     """
 
     def __init__(self, round_trip_seconds: float) -> None:
         self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
-        self._busy_read_seconds_max = round_trip_seconds + BUSY_QUEUE_SECONDS
+        self._busy_read_seconds_max = round_trip_seconds + BUSY_READ_DELAY_SECONDS_MAX
         self._for_link = INITIAL_READS_IN_FLIGHT
         self._is_donor_busy = True
 
     @property
     def size(self) -> int:
         """The number of read requests that may currently be outstanding at the peer."""
-        useful = max(self._for_distance, 1 if self._is_donor_busy else QUIET_READS_MIN)
+        useful = max(
+            self._for_distance, 1 if self._is_donor_busy else IDLE_DONOR_READS_IN_FLIGHT_MIN
+        )
         return min(useful, self._for_link)
 
     def note_reply(self, seconds: float, *, is_donor_busy: bool) -> None:
@@ -105,14 +107,14 @@ class ReadWindow:
 
 
 @dataclass(slots=True)
-class _Read:
-    part: MissingRange
+class _PendingChunkRead:
+    file_range: FileRangeToFetch
     has_ended: bool = False
     data: bytes = b""
     error: StorageError | TransportError | None = None
 
 
-class ReadAhead:
+class FileRangePrefetcher:
     """Downloads byte ranges of a peer's files with parallel requests of `chunk_bytes` each, and
     returns the data in order.
 
@@ -123,7 +125,7 @@ class ReadAhead:
     def __init__(
         self,
         nursery: trio.Nursery,
-        ask: Callable[[MissingRange], Awaitable[bytes]],
+        ask: Callable[[FileRangeToFetch], Awaitable[bytes]],
         *,
         round_trip_seconds: float,
         chunk_bytes: int,
@@ -131,26 +133,28 @@ class ReadAhead:
         self._nursery = nursery
         self._ask = ask
         self._round_trip_seconds = max(0, round_trip_seconds - IGNORED_ROUND_TRIP_SECONDS)
-        self._window = ReadWindow(self._round_trip_seconds)
+        self._window = ParallelReadLimiter(self._round_trip_seconds)
         self._chunk_bytes = chunk_bytes
         self._running = 0
         self._changed = Broadcast()
-        self._reads: deque[_Read] = deque()
-        self._unasked: Iterator[MissingRange] = iter(())
+        self._reads: deque[_PendingChunkRead] = deque()
+        self._unasked: Iterator[FileRangeToFetch] = iter(())
 
-    def plan(self, ranges: Sequence[MissingRange]) -> None:
-        """Set the byte ranges of the peer's files that are downloaded next, and that `take` returns
-        in order.
+    def set_ranges_to_fetch(self, ranges: Sequence[FileRangeToFetch]) -> None:
+        """Set the byte ranges of the peer's files that are downloaded next, and that
+        `wait_for_next_bytes` returns in order.
 
         Requests that were started for the previous ranges are kept if the new ranges begin with the
         same chunks.
         """
         self._unasked = self._split_into_chunks(ranges)
-        if list(islice(self._unasked, len(self._reads))) != [each.part for each in self._reads]:
+        if list(islice(self._unasked, len(self._reads))) != [
+            each.file_range for each in self._reads
+        ]:
             self._reads.clear()
             self._unasked = self._split_into_chunks(ranges)
 
-    async def take(self) -> bytes:
+    async def wait_for_next_bytes(self) -> bytes:
         """Wait for the next downloaded bytes in file order, and return them. The returned bytes all
         belong to one file. Raises the error of the read request if that request failed.
         """
@@ -163,7 +167,11 @@ class ReadAhead:
         chunks = [first.data]
         while self._reads and len(chunks) < READS_PER_WRITE_MAX:
             read = self._reads[0]
-            if not read.has_ended or read.error is not None or read.part.name != first.part.name:
+            if (
+                not read.has_ended
+                or read.error is not None
+                or read.file_range.name != first.file_range.name
+            ):
                 break
             chunks.append(self._reads.popleft().data)
         return b"".join(chunks)
@@ -175,22 +183,22 @@ class ReadAhead:
         room = min(self._window.size - self._running, BUFFERED_READS_MAX - len(self._reads))
         for part in islice(self._unasked, max(0, room)):
             self._running += 1
-            self._reads.append(_Read(part))
+            self._reads.append(_PendingChunkRead(part))
             self._nursery.start_soon(self._run, self._reads[-1])
 
-    def _split_into_chunks(self, ranges: Sequence[MissingRange]) -> Iterator[MissingRange]:
+    def _split_into_chunks(self, ranges: Sequence[FileRangeToFetch]) -> Iterator[FileRangeToFetch]:
         for each in ranges:
             end = each.offset + each.length
             for offset in range(each.offset, end, self._chunk_bytes):
-                yield MissingRange(each.name, offset, min(self._chunk_bytes, end - offset))
+                yield FileRangeToFetch(each.name, offset, min(self._chunk_bytes, end - offset))
 
-    async def _run(self, read: _Read) -> None:
-        part = read.part
+    async def _run(self, read: _PendingChunkRead) -> None:
+        part = read.file_range
         try:
             # Repeat the request until the range is complete, because the donor may send fewer bytes
             # than requested.
             while (held := len(read.data)) < part.length:
-                missing = MissingRange(part.name, part.offset + held, part.length - held)
+                missing = FileRangeToFetch(part.name, part.offset + held, part.length - held)
                 read.data += await self._fetch(missing)
         except (StorageError, TransportError) as error:
             read.error = error
@@ -199,18 +207,18 @@ class ReadAhead:
         self._start_reads()
         self._changed.notify()
 
-    async def _fetch(self, part: MissingRange) -> bytes:
+    async def _fetch(self, part: FileRangeToFetch) -> bytes:
         began = trio.current_time()
         reply = await self._ask(part)
         seconds, data = trio.current_time() - began, reply[1:]
         if not 0 < len(data) <= part.length:
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 f"while copying a peer's files, the donor sent {len(data)} bytes of {part.name} "
                 f"instead of {part.length}"
             )
         is_donor_busy = reply.startswith(calls.BUSY)
         self._window.note_reply(seconds, is_donor_busy=is_donor_busy)
         if is_donor_busy:
-            rest = min(PAUSE_FACTOR * seconds, PAUSE_SECONDS_MAX)
+            rest = min(BUSY_PAUSE_TO_READ_TIME_RATIO * seconds, PAUSE_SECONDS_MAX)
             await trio.sleep(max(0, rest - self._round_trip_seconds))
         return data

@@ -27,11 +27,11 @@ from kingbus.daemon.copy.choice import (
 )
 from kingbus.daemon.copy.download import Download, StagedCopy
 from kingbus.errors import KingbusError
-from kingbus.node.machine import Runner
+from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.copy.errors import StaleOfferError
-from kingbus.storage.copy.staging import discard
+from kingbus.storage.copy.errors import StaleCopyManifestError
+from kingbus.storage.copy.staging import remove_staged_copy
 from kingbus.storage.directory import remove_damaged_databases
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
@@ -41,7 +41,7 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
-ASK_SECONDS_MAX: Final = 2.0
+DONOR_STATUS_CALL_SECONDS_MAX: Final = 2.0
 ROUND_TRIP_SAMPLES: Final = 4
 """The number of requests used to measure the round-trip time to a peer, of which the quickest
 counts.
@@ -79,7 +79,7 @@ class Recipient:
         node: RaftDriver,
         transport: Transport,
         store: LogStore,
-        runner: Runner,
+        runner: ThreadRunner,
         keys: Keyring | None = None,
         needs_index: bool = False,
         entries_min: int = COPY_BACKLOG_ENTRIES_MIN,
@@ -131,7 +131,7 @@ class Recipient:
             if staged is not None:
                 return staged
             await self._discard_staged_files()
-            await trio.sleep(again.next())
+            await trio.sleep(again.next_delay())
 
     def _is_far_behind(self) -> bool:
         status = self._node.status()
@@ -141,7 +141,7 @@ class Recipient:
     async def _discard_staged_files(self) -> None:
         if self._may_have_staged:
             self._may_have_staged = False
-            await self._runner(discard, self._data_dir)
+            await self._runner(remove_staged_copy, self._data_dir)
 
     async def _download_from_any_donor(self) -> StagedCopy | None:
         """Download another member's data files, trying one suitable peer after another. Return None
@@ -165,7 +165,7 @@ class Recipient:
                 except (StorageError, TransportError) as error:
                     _log.warning("copying a peer's data files was interrupted", reason=str(error))
                     made, waits_since = self.progress(), trio.current_time()
-                    if not isinstance(error, StaleOfferError | TransportError):
+                    if not isinstance(error, StaleCopyManifestError | TransportError):
                         setbacks[donor_id] = FAILED_ATTEMPTS_MAX
                     elif made is not None and made.total_bytes - made.done_bytes < least_left:
                         least_left = made.total_bytes - made.done_bytes
@@ -232,7 +232,11 @@ class Recipient:
             with suppress(TransportError):
                 began = trio.current_time()
                 reply = await self._transport.call(
-                    member_id, calls.DONOR_STATUS_METHOD, b"", ASK_SECONDS_MAX, repeatable=True
+                    member_id,
+                    calls.DONOR_STATUS_METHOD,
+                    b"",
+                    DONOR_STATUS_CALL_SECONDS_MAX,
+                    repeatable=True,
                 )
                 took = trio.current_time() - began
                 self._round_trips[member_id] = min(took, self._round_trips.get(member_id, took))
@@ -265,6 +269,6 @@ class Recipient:
             round_trip_seconds=self._round_trips[donor_id],
             chunk_bytes=self._chunk_bytes,
         )
-        with self._gate.copying():
+        with self._gate.pause_applying_during_copy():
             await self._runner(remove_damaged_databases, self._data_dir)
             return await self._download.run(self._data_dir, self._store, self._keys)

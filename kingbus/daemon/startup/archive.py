@@ -17,22 +17,22 @@ from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.dumper import ArchiveDumper
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.keep_policy import RetentionLimits
-from kingbus.archive.key_watch import KeyWatch
+from kingbus.archive.key_watch import ArchiveKeyFileWatcher
 from kingbus.archive.over_limit import build_over_limit_problem
-from kingbus.archive.reads import ArchiveReads, ReadTrackingStore
+from kingbus.archive.reads import ArchiveReaderTracker, ReadTrackingStore
 from kingbus.archive.store import Store
 from kingbus.config import ArchiveSection
 from kingbus.config.credentials import read_archive_keys
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.startup.options import Options
-from kingbus.problems import OTHER, Problem
+from kingbus.daemon.startup.options import NodeOptions
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.retention.protocols import MemberCalls
 from kingbus.retention.replica_needs import ARCHIVE_READER_NAME
 from kingbus.security.secrets import Secret
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 ARCHIVE_ENCRYPTION_VERSION = 11
 """The lowest Raft log format version that a member must support in order to read and write an
@@ -53,7 +53,7 @@ core busy with decompression.
 """
 
 
-def open_store(options: Options) -> EncryptingStore:
+def open_store(options: NodeOptions) -> EncryptingStore:
     """Create the client for the configured binlog archive, a directory or an S3 bucket, without
     contacting it yet.
 
@@ -67,7 +67,7 @@ def open_store(options: Options) -> EncryptingStore:
     return EncryptingStore(_open_unencrypted_store(options, archive), keys, reads_clear=reads_clear)
 
 
-def _open_unencrypted_store(options: Options, archive: ArchiveSection) -> Store:
+def _open_unencrypted_store(options: NodeOptions, archive: ArchiveSection) -> Store:
     if not archive.is_s3:
         return DirectoryStore(_archive_directory(archive), owner=options.config.name)
     from kingbus.archive.s3 import S3Store
@@ -87,7 +87,7 @@ def _archive_directory(archive: ArchiveSection) -> Path:
     return Path(archive.to)
 
 
-class Archiving:
+class ArchiveComponents:
     """Holds the objects that copy a node's binlog files to the archive (a directory or S3), and
     that serve archived files to replicas.
     """
@@ -113,38 +113,38 @@ class Archiving:
         noted = ReadTrackingStore(store)
         self._catalogue = Catalogue(noted)
         self._serves = archive.serve
-        self._keep = RetentionLimits(seconds=archive.keep, size=archive.keep_size)
+        self._keep = RetentionLimits(age_seconds_max=archive.keep, size=archive.keep_size)
         self.archiver = Archiver(
             log=relay,
             catalogue=self._catalogue,
-            runner=Threads(WRITING_THREADS, abandoned=True),
+            runner=BlockingCallRunner(WRITING_THREADS, abandoned=True),
             leads=view.leads,
             compression=archive.compression,
             serving=archive.serve,
             open_every=archive.open_every,
             quiet_at=quiet_at,
         )
-        self.reads = ArchiveReads(
+        self.reads = ArchiveReaderTracker(
             store=noted, dumped=dumped, transport=transport, others=view.other_members
         )
         self.backups = BackupMirror(
             log=relay,
             store=store,
-            runner=Threads(1, abandoned=True),
+            runner=BlockingCallRunner(1, abandoned=True),
             leads=view.leads,
-            lowest_version=view.lowest_version,
-            has_former_key=store.has_former_key,
+            lowest_version=view.common_log_version,
+            has_former_key=store.is_not_under_current_key,
         )
-        self.archiver.also["backups"] = self.backups.refresh
-        runner = Threads(MAINTENANCE_THREADS, abandoned=True)
+        self.archiver.also["backups"] = self.backups.sync_list_if_due
+        runner = BlockingCallRunner(MAINTENANCE_THREADS, abandoned=True)
         self._housekeeping = ArchiveCleaner(
             log=relay,
             catalogue=self._catalogue,
             runner=runner,
             leads=view.leads,
             refresh=self.archiver.refresh,
-            read=self.reads.everywhere,
-            require_own=self.backups.require_own,
+            read=self.reads.fetch_files_read_in_cluster,
+            require_own=self.backups.require_list_from_this_cluster,
             keep=self._keep,
         )
         self.archiver.also["housekeeping"] = self._housekeeping.poll
@@ -154,11 +154,11 @@ class Archiving:
             runner=runner,
             refresh=self.archiver.refresh,
         )
-        self._keys: KeyWatch | None = None
+        self._keys: ArchiveKeyFileWatcher | None = None
         if archive.encrypt is not None:
-            self._keys = KeyWatch(
+            self._keys = ArchiveKeyFileWatcher(
                 store,
-                Threads(1, abandoned=True),
+                BlockingCallRunner(1, abandoned=True),
                 load=partial(read_archive_keys, archive.encrypt.key_file),
                 too_old=partial(view.members_below_version, ARCHIVE_ENCRYPTION_VERSION),
                 knows_versions=view.knows_member_versions,
@@ -172,18 +172,18 @@ class Archiving:
 
         Failed uploads are not reported here.
         """
-        if self._keys is not None and (obstacle := self._keys.obstacle()):
+        if self._keys is not None and (obstacle := self._keys.describe_encryption_blocker()):
             action = "upgrade the older members, and set archive.encrypt.key-file there"
             yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
         if self.archiver.key_error:
             yield Problem(code="archive-key", text=self.archiver.key_error)
-        if (excess := self._housekeeping.lasting_over_limit_reason) is not None:
+        if (excess := self._housekeeping.persistent_over_limit_report) is not None:
             yield build_over_limit_problem(excess)
         if UNKNOWN_BACKUPS_NAME in self._relay.state.backups and not self._keep.keeps_everything:
             action = "register the backups again with kingbus backup note"
-            yield Problem(code=OTHER, text=UNKNOWN_BACKUPS_WARNING, action=action)
+            yield Problem(code=GENERIC_WARNING_CODE, text=UNKNOWN_BACKUPS_WARNING, action=action)
 
-    def readers(self) -> Iterator[tuple[str, str]]:
+    def files_needed_by_archiver(self) -> Iterator[tuple[str, str]]:
         """On the leader, yield the archiver's name and the oldest binlog file that is not archived
         yet.
 
@@ -192,9 +192,14 @@ class Archiving:
         """
         files = self._relay.state.files
         if files and self._view.leads():
-            yield ARCHIVE_READER_NAME, (self.archiver.behind() or files[-1:])[0].served_name
+            yield (
+                ARCHIVE_READER_NAME,
+                (self.archiver.unarchived_closed_files() or files[-1:])[0].served_name,
+            )
 
-    def served(self, dumper: Dumper, properties: ServedProperties) -> Dumper:
+    def wrap_dumper_with_archive(
+        self, dumper: BinlogDumpRunner, properties: ServedProperties
+    ) -> BinlogDumpRunner:
         """Wrap `dumper`, which streams binlogs to a replica, so that it also serves purged files
         from the archive. Return `dumper` unchanged if `archive.serve` is off.
 
@@ -206,7 +211,7 @@ class Archiving:
         longer = ArchiveDumper(
             log=self._relay,
             catalogue=self._catalogue,
-            runner=Threads(READING_THREADS, abandoned=True),
+            runner=BlockingCallRunner(READING_THREADS, abandoned=True),
             refresh=self.archiver.refresh,
             dumper=dumper,
             identity=properties,

@@ -25,15 +25,15 @@ from kingbus.node.dial_back import (
     dial_back_token,
     is_replacement_member,
 )
-from kingbus.node.discovery import ASK_SECONDS_MAX, ClusterAnswer, ask_cluster
+from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterAnswer, ask_cluster
 from kingbus.node.errors import BootstrapError
 from kingbus.pb import peer_pb2
 from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import Trust
+from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret, SecretError
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.layout import KEY_FILE, PEER_TLS_FILE
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.errors import TransportError
 
@@ -55,7 +55,7 @@ class StartupPeerClient:
         name: str,
         directory: DataDirectory,
         secret: ClusterSecret | None,
-        runner: Threads,
+        runner: BlockingCallRunner,
         *,
         is_strict: bool,
         announced: ClusterKey | None = None,
@@ -75,17 +75,21 @@ class StartupPeerClient:
         self._announced = announced
         self._security = PeerTls(None, secret=lambda: self._key, trust=self._trusted_authorities)
 
-    def _trusted_authorities(self) -> Trust | None:
-        return Trust.of(self._key, self._announced) if self._key is not None else None
+    def _trusted_authorities(self) -> TrustedAuthorities | None:
+        return (
+            TrustedAuthorities.from_key_announcement(self._key, self._announced)
+            if self._key is not None
+            else None
+        )
 
     @property
-    def seen(self) -> Trust | None:
+    def newer_peer_authorities(self) -> TrustedAuthorities | None:
         """The newer certificate authorities that peers presented during the start, or None. This
         happens if the cluster key was rotated while this node was down.
         """
         return self._security.seen
 
-    async def load(self) -> None:
+    async def load_stored_cluster_key(self) -> None:
         """Load the cluster key from the data directory, unless a key is configured."""
         path = self._directory.path / KEY_FILE
         if self._key is None and path.exists():
@@ -97,11 +101,11 @@ class StartupPeerClient:
                     reason=str(error),
                 )
 
-    async def cluster(self, url: str) -> ClusterAnswer:
+    async def ask_for_membership(self, url: str) -> ClusterAnswer:
         """Ask the member at `url` for its cluster's id and membership."""
         return await ask_cluster(url, name=self._name, dial=self._security.dial)
 
-    async def admit(self, prepared: BootstrapResult) -> None:
+    async def fetch_key_after_join(self, prepared: BootstrapResult) -> None:
         """Fetch the cluster key after a join, and record whether the cluster requires TLS.
 
         Raises BootstrapError if the key is needed to connect to the peers and cannot be fetched.
@@ -117,7 +121,7 @@ class StartupPeerClient:
             await self._runner(self._directory.write_file, PEER_TLS_FILE, b"required\n")
 
     @asynccontextmanager
-    async def reporting_failure(self, prepared: BootstrapResult) -> AsyncIterator[None]:
+    async def report_errors_to_peers(self, prepared: BootstrapResult) -> AsyncIterator[None]:
         """Report an error in the block to the other members, so that their status shows it."""
         try:
             yield
@@ -158,7 +162,7 @@ class StartupPeerClient:
         If this node replaces a former member, the peer first connects back to this node's peer port
         to verify the address. That connection is answered here while the request runs.
         """
-        cluster = prepared.foreseen
+        cluster = prepared.expected_membership
         assert cluster is not None
         own = cluster.require(prepared.identity.member_id)
         if self._listens is None or not is_replacement_member(own, cluster):
@@ -184,9 +188,11 @@ class StartupPeerClient:
 
         Several members are tried, because a member may not know this node yet.
         """
-        assert prepared.foreseen is not None
+        assert prepared.expected_membership is not None
         own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)
-        urls = [url for each in prepared.foreseen if each.id != own for url in each.peer_urls]
+        urls = [
+            url for each in prepared.expected_membership if each.id != own for url in each.peer_urls
+        ]
         problem = "there is no other member"
         with trio.move_on_after(JOIN_SECONDS_MAX):
             while True:
@@ -196,17 +202,19 @@ class StartupPeerClient:
                             url,
                             KEY_METHOD,
                             secret,
-                            timeout_seconds=ASK_SECONDS_MAX,
+                            timeout_seconds=PEER_QUERY_SECONDS_MAX,
                             hello=hello,
                             dial=self._security.dial,
                         )
                         if reply.status == 200:
-                            await self._take(ClusterSecret.received(reply.body))
+                            await self._store_received_cluster_key(
+                                ClusterSecret.from_peer_reply(reply.body)
+                            )
                             with suppress(TransportError):
                                 # Now that this node has the cluster key, contact the member once
                                 # more. The answer is not needed, but the member's TLS certificate
                                 # shows which certificate authority is current.
-                                await self.cluster(url)
+                                await self.ask_for_membership(url)
                             return ""
                         problem = f"{url}: {reply.message}"
                     except (TransportError, SecretError) as error:
@@ -219,13 +227,13 @@ class StartupPeerClient:
                 await trio.sleep(_PAUSE_SECONDS)
         return problem
 
-    async def _take(self, secret: ClusterSecret) -> None:
+    async def _store_received_cluster_key(self, secret: ClusterSecret) -> None:
         await self._runner(secret.store, self._directory.path / KEY_FILE)
         self._key = secret
         _log.info("cluster key received", key_id=secret.key_id)
 
     @property
-    def first_key(self) -> ClusterSecret | None:
+    def startup_cluster_key(self) -> ClusterSecret | None:
         """The cluster key from which this node creates its TLS certificate until it has read the
         key's record in the Raft log. None if the members do not require certificates yet.
         """
@@ -233,7 +241,7 @@ class StartupPeerClient:
         return self._key if is_strict else None
 
 
-def _build_hello_message(identity: Identity) -> peer_pb2.Hello:
+def _build_hello_message(identity: NodeIdentity) -> peer_pb2.Hello:
     hello = stranger_hello()
     hello.cluster_id, hello.sender = identity.cluster_id, identity.member_id
     return hello

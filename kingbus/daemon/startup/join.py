@@ -22,10 +22,10 @@ from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
 from kingbus.api_types import NameToken, RemoveMember
 from kingbus.config import Config
-from kingbus.daemon.startup.replacement import DialledError, wait_for_invitation
+from kingbus.daemon.startup.replacement import ExistingClusterDetectedError, wait_for_invitation
 from kingbus.daemon.startup.token_join import (
     AdmissionError,
-    Introduction,
+    JoinDiscoveryReply,
     ask_for_admission,
     create_own_token,
 )
@@ -37,9 +37,9 @@ from kingbus.membership.cluster import parse_initial_cluster
 from kingbus.net.sockets import bind, listen
 from kingbus.node.bootstrap import check_directory_owner, is_marked_removed, read_joined_membership
 from kingbus.node.dial_back import DIAL_BACK_TOKEN_BYTES, answer_dial_back
-from kingbus.security.secrets import KeyNotKeptError
+from kingbus.security.secrets import ClusterKeyWriteError
 from kingbus.state.retention import limit_segment_size
-from kingbus.storage.directory import DataDirectory, Identity, read_identity_file
+from kingbus.storage.directory import DataDirectory, NodeIdentity, read_identity_file
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import JOINED_MEMBERS_FILE, KEY_FILE
 from kingbus.texts import format_shell_arguments
@@ -56,26 +56,31 @@ class JoinRefusedError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Joining:
+class JoinArguments:
     """The arguments of `kingbus join`: the admin API of an existing member, and whether this node
     stays a non-voting learner.
 
     With a join `token`, no admin API credentials are needed, and the node receives the cluster key.
     """
 
-    api: AdminClient
-    learner: bool
+    admin_client: AdminClient
+    stays_learner: bool
     token: TokenText | None = None
 
     def cluster_id(self) -> int:
         """Ask the member for the id of the cluster to join. Blocks. Raises AdminApiError."""
         if self.token is None:
-            return fetch_cluster_id(self.api)
-        return Introduction.ask(self.api, self.token).cluster_id
+            return fetch_cluster_id(self.admin_client)
+        return JoinDiscoveryReply.fetch_from_admin_api(self.admin_client, self.token).cluster_id
 
 
-async def joined(
-    joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
+async def join_unless_member(
+    joining: JoinArguments,
+    config: Config,
+    directory: DataDirectory,
+    *,
+    listens: Address,
+    key_id: str,
 ) -> Config:
     """Join the cluster unless this node is a member already, and return the configuration to use.
 
@@ -84,7 +89,7 @@ async def joined(
     the node is not added again. Raises JoinRefusedError, RestartError, MemberRemovedError, and the
     errors of the API and of listening.
     """
-    with joining.api:
+    with joining.admin_client:
         if (
             directory.has_log
             or await _run_in_abandonable_thread(read_joined_membership, directory) is not None
@@ -115,7 +120,7 @@ async def joined(
                     if joining.token and has_key
                     else None
                 )
-            except DialledError:
+            except ExistingClusterDetectedError:
                 found = None
             if found is None:
                 raise
@@ -136,7 +141,7 @@ async def joined(
 
 
 async def _check_member_cluster(
-    joining: Joining, config: Config, identity: Identity | None
+    joining: JoinArguments, config: Config, identity: NodeIdentity | None
 ) -> None:
     """Check that the member given to `join` is in this node's cluster, if that member answers."""
     try:
@@ -155,7 +160,7 @@ def fetch_cluster_id(api: AdminClient) -> int:
     return int(api.get_status(seconds=STATUS_REQUEST_SECONDS_MAX)["cluster_id"], 16)
 
 
-def check_same_cluster(config: Config, identity: Identity | None, cluster_id: int) -> None:
+def check_same_cluster(config: Config, identity: NodeIdentity | None, cluster_id: int) -> None:
     """Raise JoinRefusedError if the data directory belongs to another cluster."""
     if identity is not None and identity.cluster_id != cluster_id:
         raise JoinRefusedError(
@@ -166,7 +171,7 @@ def check_same_cluster(config: Config, identity: Identity | None, cluster_id: in
         )
 
 
-def leaving(config: Config, api: AdminClient) -> RemoveMember:
+def build_leave_request(config: Config, api: AdminClient) -> RemoveMember:
     """Build the request that removes this node, and no other member of the same name. Blocks.
 
     Raises JoinRefusedError if `api` belongs to another cluster, or if this node's identity is
@@ -202,7 +207,12 @@ def _check_can_start(config: Config, directory: DataDirectory) -> None:
 
 
 async def _request_membership(
-    joining: Joining, config: Config, directory: DataDirectory, *, listens: Address, key_id: str
+    joining: JoinArguments,
+    config: Config,
+    directory: DataDirectory,
+    *,
+    listens: Address,
+    key_id: str,
 ) -> list[dict[str, Any]]:
     """Ask the cluster to add this node, and return the cluster's members."""
     proof = random.SystemRandom().randbytes(DIAL_BACK_TOKEN_BYTES).hex()
@@ -210,8 +220,8 @@ async def _request_membership(
         "name": config.name,
         "peer_url": str(config.peer_url),
         "admin_url": str(config.admin_url),
-        "learner": joining.learner,
-        "promote": not joining.learner,
+        "learner": joining.stays_learner,
+        "promote": not joining.stays_learner,
         "dial_back": proof,
         "key_id": key_id,
     }
@@ -221,7 +231,7 @@ async def _request_membership(
         async with _answering_dial_back(config.name, listens, proof), _mark_join_attempt(directory):
             yield
 
-    api = joining.api
+    api = joining.admin_client
     if joining.token is not None:
         return await _join_with_token(api, joining.token, config, directory, body, asking)
     check_same_cluster(
@@ -248,7 +258,9 @@ async def _join_with_token(
     asking: Callable[[], AbstractAsyncContextManager[None]],
 ) -> list[dict[str, Any]]:
     """Join with a token, store the received cluster key, and return the cluster's members."""
-    introduction = (await _run_in_abandonable_thread(Introduction.ask, api, token)).verified(token)
+    introduction = (
+        await _run_in_abandonable_thread(JoinDiscoveryReply.fetch_from_admin_api, api, token)
+    ).verified(token)
     check_same_cluster(config, directory.identity, introduction.cluster_id)
     try:
         member = validated(AddMember, body).seen_from(introduction.address)
@@ -259,8 +271,8 @@ async def _join_with_token(
     file = config.cluster_key_file or directory.path / KEY_FILE
     if config.cluster_key_file is None or not file.exists():
         try:
-            await _run_in_abandonable_thread(admission.secret.store, file)
-        except KeyNotKeptError as error:
+            await _run_in_abandonable_thread(admission.cluster_key.store, file)
+        except ClusterKeyWriteError as error:
             raise JoinRefusedError(
                 f"this node was added to the cluster, but {error}",
                 hint="make the cluster key file writable, and repeat the command",

@@ -13,31 +13,31 @@ from kingbus.errors import ConfigError, KingbusError
 from kingbus.inputs.addresses import Address
 
 if TYPE_CHECKING:
-    from kingbus.daemon.startup.join import Joining
+    from kingbus.daemon.startup.join import JoinArguments
 
 NO_PEER_URL = "http://standalone.invalid:1"
 """A placeholder for the peer URL of a standalone node, until the start generates a URL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class NodeOptions:
     """Everything that a kingbus node is started with: its configuration, its credentials and its
     command-line choices.
 
     A `standalone` node has no peers, and takes free ports if the default ports are in use.
-    `peer_listen` is the address of the peer port as given in peer-url, or None if there is no peer
-    port. After a join, `config` has the peer-url that the cluster knows. `joining` holds the
-    arguments of `kingbus join`, if that command started the node.
+    `peer_listen_address` is the address of the peer port as given in peer-url, or None if there is
+    no peer port. After a join, `config` has the peer-url that the cluster knows. `join_arguments`
+    holds the arguments of `kingbus join`, if that command started the node.
     """
 
     config: Config
     credentials: Credentials
     standalone: bool = False
-    peer_listen: Address | None = None
-    joining: "Joining | None" = None
+    peer_listen_address: Address | None = None
+    join_arguments: "JoinArguments | None" = None
 
 
-class RefusedError(KingbusError):
+class StartRefusedError(KingbusError):
     """The process cannot run with these options."""
 
 
@@ -45,8 +45,8 @@ def options_of(
     config: Config,
     *,
     standalone: bool = False,
-    joining: "Joining | None" = None,
-) -> Options:
+    joining: "JoinArguments | None" = None,
+) -> NodeOptions:
     """Build the options of a process, reading the credentials from files and the environment.
 
     Raises ConfigError, which lists every problem.
@@ -55,10 +55,10 @@ def options_of(
     problems += stored_cluster_key_problems(config)
     if problems:
         raise ConfigError(problems)
-    return Options(
+    return NodeOptions(
         config=config,
         credentials=credentials,
         standalone=standalone,
-        peer_listen=None if standalone else config.peer_url.address,
-        joining=joining,
+        peer_listen_address=None if standalone else config.peer_url.address,
+        join_arguments=joining,
     )

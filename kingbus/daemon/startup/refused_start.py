@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from kingbus.storage.layout import FILES_CREATED_ON_OPEN
+from kingbus.storage.layout import FILES_CREATED_BEFORE_JOINING
 
 
 def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
@@ -19,7 +19,7 @@ def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
     Call `prepare_directory_cleanup` before opening the directory, so that existing files are kept.
     """
     missing = [each for each in (path, *path.parents) if not each.exists()]
-    made = [path / name for name in FILES_CREATED_ON_OPEN if not (path / name).exists()]
+    made = [path / name for name in FILES_CREATED_BEFORE_JOINING if not (path / name).exists()]
 
     def clean_up() -> None:
         for each in made:

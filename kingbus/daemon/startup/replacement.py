@@ -24,13 +24,13 @@ from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import (
+    FILES_CREATED_AS_MEMBER,
     KEY_FILE,
     LOST_LOG_MARKER_FILE,
-    MEMBER_FILE_NAMES,
-    UNCONFIRMED_START_FILE,
+    UNCONFIRMED_EMPTY_LOG_FILE,
 )
 from kingbus.texts import format_shell_arguments
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -54,7 +54,7 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
     """Wait briefly for an invitation from a cluster that lists this node as a member.
 
     Returns the configuration for joining that cluster, or None if there is no such cluster. Raises
-    DialledError if members connect to this node but send no invitation.
+    ExistingClusterDetectedError if members connect to this node but send no invitation.
     """
     visitors = InvitationListener(config.name, PeerTls(None))
     with listen(listens, what="peer-url") as opened:
@@ -69,9 +69,9 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
                 await visitors.wait_for_invitation(listener)
     found = visitors.invitation
     if found is None:
-        if visitors.was_dialled_by_member:
+        if visitors.was_contacted_by_member:
             name = format_shell_arguments(config.name)
-            raise DialledError(
+            raise ExistingClusterDetectedError(
                 f"members of an existing cluster are connecting to {config.peer_url}, so this "
                 "node refuses to start a second cluster",
                 hint="If this node lost its data, upgrade the other members, run `kingbus "
@@ -87,8 +87,8 @@ async def wait_for_invitation(config: Config, listens: Address) -> Config | None
     return config.model_copy(update=update)
 
 
-async def holds_only_replaced_start(
-    config: Config, directory: DataDirectory, runner: Threads
+async def has_only_failed_start_files(
+    config: Config, directory: DataDirectory, runner: BlockingCallRunner
 ) -> bool:
     """Return whether the data directory may be emptied automatically, because it holds only
     leftovers of a failed start and `kingbus member replace` has since replaced that member.
@@ -100,11 +100,12 @@ async def holds_only_replaced_start(
     if identity is None or identity.name != config.name:
         return False
     is_marked = any(
-        (directory.path / each).exists() for each in (LOST_LOG_MARKER_FILE, UNCONFIRMED_START_FILE)
+        (directory.path / each).exists()
+        for each in (LOST_LOG_MARKER_FILE, UNCONFIRMED_EMPTY_LOG_FILE)
     )
     if not is_marked and await runner(lambda: directory.has_log):
         return False
-    known = [*config.cluster]
+    known = [*config.initial_members]
     known += [
         (each.name, each.peer_urls)
         for each in await runner(read_joined_membership, directory) or ()
@@ -126,7 +127,7 @@ async def holds_only_replaced_start(
 def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
     """Delete the files that kingbus wrote for the directory's member, and nothing else. Blocks."""
     try:
-        for name in MEMBER_FILE_NAMES:
+        for name in FILES_CREATED_AS_MEMBER:
             path = directory.path / name
             if name == KEY_FILE and _is_same_file(path, config.cluster_key_file):
                 continue
@@ -165,7 +166,7 @@ def rejoin_instructions(config: Config) -> str:
     )
 
 
-class ReplacedError(KingbusError):
+class MemberReplacedAtStartError(KingbusError):
     """While this node was starting, `kingbus member replace` replaced the member as which it
     started. The node has to be started again.
     """
@@ -173,7 +174,7 @@ class ReplacedError(KingbusError):
     hint = "Start it again, and it joins as the new member."
 
 
-class DialledError(KingbusError):
+class ExistingClusterDetectedError(KingbusError):
     """A node with an empty data directory refuses to found a new cluster, because members of an
     existing cluster connect to it without inviting it to join.
     """

@@ -17,7 +17,7 @@ _log = log.get_logger("daemon")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
-class Stop:
+class ShutdownRequest:
     """The request to stop the node. It sets `requested`, and cancels a start that is in
     progress.
     """
@@ -53,7 +53,7 @@ class Stop:
         self.requested.set()
         self._starting.cancel()
 
-    def starting(self) -> trio.CancelScope:
+    def new_startup_cancel_scope(self) -> trio.CancelScope:
         """Return a new cancel scope for starting the node, which a stop request cancels."""
         self._starting = trio.CancelScope()
         if self.requested.is_set():

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
-from kingbus.daemon.startup.options import Options
+from kingbus.daemon.startup.options import NodeOptions
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import ListenError, bind, listen, open_listeners
 from kingbus.storage.directory import read_identity_file
@@ -46,7 +46,7 @@ class Sockets:
                 self.peer.shutdown(socket.SHUT_RD)
 
 
-def open_sockets(options: Options, stack: ExitStack) -> Sockets:
+def open_sockets(options: NodeOptions, stack: ExitStack) -> Sockets:
     """Bind the node's peer, admin API and metrics ports, and register their closing on `stack`.
 
     Raises ListenError, which names the configuration key and the address that failed.
@@ -62,8 +62,8 @@ def open_sockets(options: Options, stack: ExitStack) -> Sockets:
             return stack.enter_context(listen(Address(host=address.host, port=0), what=what))
 
     config, peer = options.config, None
-    if options.peer_listen is not None:
-        peer = stack.enter_context(bind(options.peer_listen, what="peer-url"))
+    if options.peer_listen_address is not None:
+        peer = stack.enter_context(bind(options.peer_listen_address, what="peer-url"))
     return Sockets(
         peer=peer,
         admin=listen_or_pick_free_port(config.admin_listen_address, "admin-url"),
@@ -71,7 +71,7 @@ def open_sockets(options: Options, stack: ExitStack) -> Sockets:
     )
 
 
-async def check_replica_port_is_free(options: Options) -> None:
+async def check_replica_port_is_free(options: NodeOptions) -> None:
     """Raise ListenError if a new node could not listen at the configured address for replicas.
 
     Otherwise the node would end right after it has created its directory and joined its cluster. An

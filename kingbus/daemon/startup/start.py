@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING
 from kingbus import log
 from kingbus.config import Config
 from kingbus.daemon.startup.discovery import StartupPeerClient
-from kingbus.daemon.startup.options import Options, RefusedError
+from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
 from kingbus.daemon.startup.refused_start import prepare_directory_cleanup
 from kingbus.daemon.startup.replacement import (
     delete_failed_start_files,
-    holds_only_replaced_start,
+    has_only_failed_start_files,
     wait_for_invitation,
 )
-from kingbus.daemon.trial import begins_trial
+from kingbus.daemon.trial import starts_as_trial_restore
 from kingbus.inputs.addresses import Url
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import (
@@ -30,18 +30,18 @@ from kingbus.node.bootstrap import (
     BootstrapResult,
     ClusterQuery,
     check_log_not_stale,
-    prepare,
+    prepare_node_start,
 )
-from kingbus.problems import OTHER, Problem
-from kingbus.relay.relays import Relays
-from kingbus.security.authority import Trust
+from kingbus.problems import GENERIC_WARNING_CODE, Problem
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.retention import compute_database_budget, limit_segment_size
 from kingbus.storage.at_rest import Keyring, LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.ballast import Ballast, ballast_bytes
+from kingbus.storage.ballast import DiskBallastFile, ballast_bytes
 from kingbus.storage.crash_scan import discard_torn
 from kingbus.storage.database import DAMAGE_MARKER_FILE
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.storage.layout import (
     BALLAST_FILE,
@@ -50,7 +50,7 @@ from kingbus.storage.layout import (
     PEER_URL_FILE,
     STANDALONE_PEER_URL_FILE,
     STATE_DIRECTORY,
-    UNCONFIRMED_START_FILE,
+    UNCONFIRMED_EMPTY_LOG_FILE,
 )
 from kingbus.storage.log import LogStore
 from kingbus.storage.log_keys import log_keys
@@ -60,7 +60,7 @@ from kingbus.storage.snapshot_files import (
     rebuild_database,
 )
 from kingbus.storage.state_store import StateStore
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 if TYPE_CHECKING:
     from kingbus.archive.encrypting_store import EncryptingStore
@@ -76,19 +76,19 @@ class OpenedNode:
     In `options`, a wildcard peer URL has been replaced by the URL that the other members use.
     """
 
-    options: Options
-    prepared: BootstrapResult
+    options: NodeOptions
+    bootstrap_result: BootstrapResult
     directory: DataDirectory
     database: StateStore
-    ballast: Ballast
+    ballast_file: DiskBallastFile
     store: LogStore
     log_keys: Keyring
     """All keys that this node has for decrypting Raft log files, even keys that none of its current
     files needs.
     """
-    relays: Relays
+    relays: RelayStateMachine
     archive: "EncryptingStore | None"
-    begins_trial: bool
+    starts_as_trial_restore: bool
     """Whether this cluster starts as a test copy that may run beside the original cluster. That is
     the case if it was restored from an archive other than the archive in its own configuration.
     """
@@ -96,21 +96,23 @@ class OpenedNode:
     """The cluster key from which this node creates its TLS certificate until it has read the key's
     record in the Raft log. None if the members do not require certificates yet.
     """
-    seen: Trust | None
+    newer_peer_authorities: TrustedAuthorities | None
     """The newer certificate authorities that peers presented during the start, or None. This
     happens if the cluster key was rotated while this node was down.
     """
-    ask: ClusterQuery
+    ask_for_membership: ClusterQuery
     """A function that asks the member at a URL about its cluster."""
-    damage: str = ""
+    database_damage: str = ""
     """The damage that this start found in the database, or an empty string."""
-    keeps_damage: bool = False
+    uses_damaged_database: bool = False
     """Whether the node keeps using its damaged index database, because the local Raft log no longer
     has the entries needed to rebuild the database.
     """
 
 
-async def open_node(options: Options, runner: Threads, stack: ExitStack) -> OpenedNode:
+async def open_node(
+    options: NodeOptions, runner: BlockingCallRunner, stack: ExitStack
+) -> OpenedNode:
     """Open the node's data directory, and register the cleanup on `stack`. Raises a KingbusError.
 
     A damaged database is rebuilt if the log still has all the entries that are needed.
@@ -129,8 +131,8 @@ async def open_node(options: Options, runner: Threads, stack: ExitStack) -> Open
                 raise
         else:
             stack.push(first.pop_all())
-            return replace(opened, damage=damage, keeps_damage=mark.exists())
-    return replace(await _open_node(options, runner, stack), damage=damage)
+            return replace(opened, database_damage=damage, uses_damaged_database=mark.exists())
+    return replace(await _open_node(options, runner, stack), database_damage=damage)
 
 
 def put_database_aside(data_dir: Path, problem: str) -> bool:
@@ -147,18 +149,20 @@ def put_database_aside(data_dir: Path, problem: str) -> bool:
     return True
 
 
-async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> OpenedNode:
+async def _open_node(
+    options: NodeOptions, runner: BlockingCallRunner, stack: ExitStack
+) -> OpenedNode:
     clean_up = prepare_directory_cleanup(options.config.data_dir)
     directory = await runner(DataDirectory.open_or_create, options.config.data_dir)
     stack.callback(directory.close)
-    if await holds_only_replaced_start(options.config, directory, runner):
+    if await has_only_failed_start_files(options.config, directory, runner):
         await runner(delete_failed_start_files, options.config, directory)
         directory.close()
         return await _open_node(options, runner, stack)
     refused = stack.enter_context(ExitStack())
-    if options.joining is not None:
+    if options.join_arguments is not None:
         refused.callback(clean_up)
-    ballast = Ballast(
+    ballast = DiskBallastFile(
         options.config.data_dir / BALLAST_FILE, ballast_bytes(_segment_bytes(options.config))
     )
     database = await runner(_open_database, options.config, directory, ballast)
@@ -175,11 +179,14 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
     options = await runner(_resolve_wildcard_peer_url, options, directory, database)
     bootstrap = await runner(_bootstrap_config, options, directory, key_id)
     is_unused = directory.identity is None and not (directory.path / JOINED_MEMBERS_FILE).exists()
-    if is_unused and not bootstrap.others and options.peer_listen is not None:
-        config = await wait_for_invitation(options.config, options.peer_listen)
+    if is_unused and not bootstrap.other_peer_urls and options.peer_listen_address is not None:
+        config = await wait_for_invitation(options.config, options.peer_listen_address)
         if config is not None:
             bootstrap = replace(
-                bootstrap, initial_cluster=config.cluster, is_new=False, lists_all=False
+                bootstrap,
+                initial_cluster=config.initial_members,
+                is_new=False,
+                lists_all_members=False,
             )
     peer_mode = options.config.peer_tls.mode
     applied = await runner(database.checkpoint)
@@ -190,16 +197,16 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
         runner,
         is_strict=peer_mode == "required",
         announced=applied.cluster_key if applied is not None else None,
-        listens=options.peer_listen,
+        listens=options.peer_listen_address,
     )
-    await questions.load()
-    prepared = await prepare(
+    await questions.load_stored_cluster_key()
+    prepared = await prepare_node_start(
         bootstrap,
         directory,
         members=database.members(),
         runner=runner,
-        ask=questions.cluster,
-        admit=questions.admit,
+        ask=questions.ask_for_membership,
+        admit=questions.fetch_key_after_join,
     )
     for note in prepared.notes:
         _log.info(note)
@@ -211,48 +218,55 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
             "or use kingbus join.",
         )
     if len(prepared.bootstrap) > 1:
-        await runner(directory.write_file, UNCONFIRMED_START_FILE, b"")
-    async with questions.reporting_failure(prepared):
+        await runner(directory.write_file, UNCONFIRMED_EMPTY_LOG_FILE, b"")
+    async with questions.report_errors_to_peers(prepared):
         if prepared.path == "start" and await runner(discard_torn, directory.log_path):
             _log.warning("first log write was incomplete; starting with an empty log")
         store = await runner(open_log, options.config, directory, prepared.identity, secret)
         stack.callback(store.close)
         if prepared.path == "restart":
             await check_log_not_stale(
-                prepared, store.initial_state()[0], store.last_index(), ask=questions.cluster
+                prepared,
+                store.initial_state()[0],
+                store.last_index(),
+                ask=questions.ask_for_membership,
             )
         relays = await runner(
-            partial(Relays.load, database=database, log=store, runner=runner, files=store)
+            partial(
+                RelayStateMachine.load, database=database, log=store, runner=runner, files=store
+            )
         )
         stored = relays.state.peer_tls
         if stored is not None and stored.required and peer_mode == "disabled":
-            raise RefusedError(
+            raise StartRefusedError(
                 "tls.peer.mode is disabled, but this cluster requires a TLS certificate from "
                 "every member",
                 hint="Remove tls.peer.mode.",
             )
         return OpenedNode(
             options=options,
-            prepared=prepared,
+            bootstrap_result=prepared,
             directory=directory,
             database=database,
-            ballast=ballast,
+            ballast_file=ballast,
             store=store,
             log_keys=await runner(log_keys, directory.path, secret),
             relays=relays,
             archive=await runner(_open_archive, options) if options.config.archive else None,
-            begins_trial=await runner(begins_trial, directory.path, options.config.archive),
-            first_key=questions.first_key,
-            seen=questions.seen,
-            ask=questions.cluster,
+            starts_as_trial_restore=await runner(
+                starts_as_trial_restore, directory.path, options.config.archive
+            ),
+            first_key=questions.startup_cluster_key,
+            newer_peer_authorities=questions.newer_peer_authorities,
+            ask_for_membership=questions.ask_for_membership,
         )
 
 
 def _load_configured_cluster_key(
-    options: Options, directory: DataDirectory
+    options: NodeOptions, directory: DataDirectory
 ) -> ClusterSecret | None:
     """Load the key from cluster-key-file. A node that joins with a token may have no key yet."""
-    file, joining = options.config.cluster_key_file, options.joining
+    file, joining = options.config.cluster_key_file, options.join_arguments
     if file is None:
         return None
     has_token = joining is not None and joining.token is not None
@@ -261,34 +275,38 @@ def _load_configured_cluster_key(
     return ClusterSecret.load(file)
 
 
-def _open_database(config: Config, directory: DataDirectory, ballast: Ballast) -> StateStore:
-    ballast.hold()
+def _open_database(
+    config: Config, directory: DataDirectory, ballast: DiskBallastFile
+) -> StateStore:
+    ballast.try_reserve_space()
     share = compute_database_budget(config.reserve_data_size)
     return StateStore.open(directory.state_path, disk_bytes=share, ballast=ballast)
 
 
-def _open_archive(options: Options) -> "EncryptingStore":
+def _open_archive(options: NodeOptions) -> "EncryptingStore":
     # Import the archive's modules here, so that a node without an archive never loads them.
     from kingbus.daemon.startup.archive import open_store
 
     return open_store(options)
 
 
-async def _join_if_requested(options: Options, directory: DataDirectory, key_id: str) -> Options:
+async def _join_if_requested(
+    options: NodeOptions, directory: DataDirectory, key_id: str
+) -> NodeOptions:
     """Join the cluster if requested, and return the options with the cluster's view of this
     node.
     """
-    if options.joining is None:
+    if options.join_arguments is None:
         return options
     # Import the join module here, because it loads an HTTP client that only a joining node needs.
-    from kingbus.daemon.startup.join import joined
+    from kingbus.daemon.startup.join import join_unless_member
 
-    assert options.peer_listen is not None, "a member has a peer port"
-    config = await joined(
-        options.joining,
+    assert options.peer_listen_address is not None, "a member has a peer port"
+    config = await join_unless_member(
+        options.join_arguments,
         options.config,
         directory,
-        listens=options.peer_listen,
+        listens=options.peer_listen_address,
         key_id=key_id,
     )
     return replace(options, config=config)
@@ -328,7 +346,7 @@ def _rebuild_database(
 
 
 def open_log(
-    config: Config, directory: DataDirectory, identity: Identity, secret: ClusterSecret | None
+    config: Config, directory: DataDirectory, identity: NodeIdentity, secret: ClusterSecret | None
 ) -> LogStore:
     seals = config.at_rest.encrypt != "none"
     assert secret is not None or not seals, "checked with the configuration"
@@ -352,7 +370,7 @@ def open_log(
             f"{own_key} is next to the log that at-rest.encrypt seals: remove it if "
             "cluster-key-file has the same key"
         )
-        store.problems.append(Problem(code=OTHER, text=text))
+        store.problems.append(Problem(code=GENERIC_WARNING_CODE, text=text))
     for problem in store.problems:
         _log.warning(problem.text)
     if store.torn_tail is not None:
@@ -372,14 +390,14 @@ def _segment_bytes(config: Config) -> int:
 
 
 def _resolve_wildcard_peer_url(
-    options: Options, directory: DataDirectory, database: StateStore
-) -> Options:
+    options: NodeOptions, directory: DataDirectory, database: StateStore
+) -> NodeOptions:
     """Replace a wildcard in peer-url by the URL that the cluster knows. Blocks.
 
     After a join, the URL is kept in a file until this node applies the membership that contains it.
     """
     config, file = options.config, directory.path / PEER_URL_FILE
-    if options.peer_listen is None or not options.peer_listen.is_wildcard:
+    if options.peer_listen_address is None or not options.peer_listen_address.is_wildcard:
         return options
     if not config.peer_url.address.is_wildcard:
         directory.write_file(PEER_URL_FILE, f"{config.peer_url}\n".encode())
@@ -388,7 +406,7 @@ def _resolve_wildcard_peer_url(
     known = Cluster.from_record(members) if members is not None else None
     own = known.get(identity.member_id) if known is not None and identity is not None else None
     if own is None and not file.exists():
-        raise RefusedError(
+        raise StartRefusedError(
             f"peer-url: {config.peer_url} is a wildcard, and the address that the cluster uses "
             "is unknown",
             hint="Set peer-url to the address at which the other members reach this node.",
@@ -397,7 +415,9 @@ def _resolve_wildcard_peer_url(
     return replace(options, config=config.model_copy(update={"peer_url": Url.parse(text)}))
 
 
-def _bootstrap_config(options: Options, directory: DataDirectory, key_id: str) -> BootstrapConfig:
+def _bootstrap_config(
+    options: NodeOptions, directory: DataDirectory, key_id: str
+) -> BootstrapConfig:
     """Build the configuration from which the node decides how to bootstrap.
 
     Blocks, because the directory stores the generated peer URL of a standalone node.
@@ -407,9 +427,9 @@ def _bootstrap_config(options: Options, directory: DataDirectory, key_id: str) -
         return BootstrapConfig(
             name=config.name,
             peer_url=str(config.peer_url),
-            initial_cluster=config.cluster,
+            initial_cluster=config.initial_members,
             is_new=config.initial_cluster_state == "new",
-            lists_all=options.joining is None,
+            lists_all_members=options.join_arguments is None,
             key_id=key_id,
         )
     identity = directory.identity

@@ -25,7 +25,7 @@ from kingbus.errors import KingbusError
 from kingbus.security.authority import (
     MEMBER_ROLE,
     FormerAuthority,
-    Identity,
+    MemberCertificateIdentity,
     is_pinned_ca_or_successor,
 )
 from kingbus.security.certificate_files import X509_PARSE_ERRORS
@@ -59,23 +59,23 @@ class AdmissionError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Introduction:
+class JoinDiscoveryReply:
     """The admin API's answer to a node with a join token.
 
     `address` is the joining node's address, as the admin API sees it.
     """
 
     cluster_id: int
-    authority: str
+    authority_pem: str
     peer_urls: tuple[str, ...]
     address: str | None
-    former: tuple[FormerAuthority, ...] = ()
+    former_authorities: tuple[FormerAuthority, ...] = ()
     """The cluster's earlier certificate authorities, each with a certificate for its successor.
-    They let a join token from before a key rotation verify the current `authority`.
+    They let a join token from before a key rotation verify the current `authority_pem`.
     """
 
     @classmethod
-    def ask(cls, api: AdminClient, token: TokenText) -> Self:
+    def fetch_from_admin_api(cls, api: AdminClient, token: TokenText) -> Self:
         """Ask the admin API for the cluster's CA and peer URLs, which are not verified yet.
 
         Blocks. Raises AdminApiError.
@@ -84,11 +84,11 @@ class Introduction:
         try:
             return cls(
                 cluster_id=int(reply["cluster_id"], 16),
-                authority=str(reply["authority"]),
-                former=tuple(
+                authority_pem=str(reply["authority"]),
+                former_authorities=tuple(
                     FormerAuthority(
                         certificate=ssl.PEM_cert_to_DER_cert(certificate),
-                        successor=ssl.PEM_cert_to_DER_cert(successor),
+                        successor_certificate=ssl.PEM_cert_to_DER_cert(successor),
                     )
                     for certificate, successor in reply.get("former", ())
                 ),
@@ -105,10 +105,12 @@ class Introduction:
         accepted too. Raises AdmissionError for any other authority.
         """
         try:
-            named = x509.load_pem_x509_certificate(self.authority.encode())
+            named = x509.load_pem_x509_certificate(self.authority_pem.encode())
         except X509_PARSE_ERRORS:
             named = None
-        if named is None or not is_pinned_ca_or_successor(named, self.former, token.fingerprint):
+        if named is None or not is_pinned_ca_or_successor(
+            named, self.former_authorities, token.fingerprint
+        ):
             raise AdmissionError(
                 "the certificate authority of this cluster is not the one in the token",
                 hint="check that --via names a member of the cluster that created the join "
@@ -116,7 +118,7 @@ class Introduction:
             )
         # Keep only the verified CA certificate. The admin API's reply is not authenticated, so an
         # attacker could have appended further certificates to the PEM text.
-        return replace(self, authority=named.public_bytes(Encoding.PEM).decode())
+        return replace(self, authority_pem=named.public_bytes(Encoding.PEM).decode())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,7 +128,7 @@ class Admission:
     """
 
     members: list[dict[str, Any]]
-    secret: ClusterSecret
+    cluster_key: ClusterSecret
 
 
 def create_own_token(api: AdminClient) -> TokenText | None:
@@ -147,7 +149,7 @@ def create_own_token(api: AdminClient) -> TokenText | None:
 
 
 async def ask_for_admission(
-    introduction: Introduction, token: TokenText, member: Mapping[str, object]
+    introduction: JoinDiscoveryReply, token: TokenText, member: Mapping[str, object]
 ) -> Admission:
     """Have the cluster add this node; `member` is what `POST /members` takes.
 
@@ -183,7 +185,7 @@ async def ask_for_admission(
             )
         return Admission(
             members=answer["body"]["members"],
-            secret=ClusterSecret.received(bytes.fromhex(answer["body"]["cluster_key"])),
+            cluster_key=ClusterSecret.from_peer_reply(bytes.fromhex(answer["body"]["cluster_key"])),
         )
     raise AdmissionError(
         f"no member can be reached over TLS: {problem}",
@@ -191,16 +193,20 @@ async def ask_for_admission(
     )
 
 
-def _members_only_dial(introduction: Introduction) -> Dial:
+def _members_only_dial(introduction: JoinDiscoveryReply) -> Dial:
     """Return a dial function that connects only to members of this cluster, and always over TLS."""
-    context = client_context(introduction.authority)
+    context = client_context(introduction.authority_pem)
 
     async def dial_member(
         url: str, *, timeout_seconds: float, ssl_context: ssl.SSLContext | None = None
     ) -> Connection:
         del ssl_context
         connection = await dial(url, timeout_seconds=timeout_seconds, ssl_context=context)
-        known = Identity.of(connection.certificate) if connection.certificate else None
+        known = (
+            MemberCertificateIdentity.from_certificate(connection.certificate)
+            if connection.certificate
+            else None
+        )
         if known is None or (known.role, known.cluster_id) != (
             MEMBER_ROLE,
             introduction.cluster_id,

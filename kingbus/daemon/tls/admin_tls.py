@@ -17,14 +17,20 @@ from datetime import UTC, datetime
 from cryptography import x509
 
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.tls.certificates import Issuer
+from kingbus.daemon.tls.certificates import CertificateIssuer
 from kingbus.log import get_logger
-from kingbus.security.authority import API, Authority, Identity, IssuedCertificate, Lineage
+from kingbus.security.authority import (
+    ADMIN_API_ROLE,
+    AuthorityLineage,
+    ClusterCertificateAuthority,
+    IssuedCertificate,
+    MemberCertificateIdentity,
+)
 from kingbus.security.certificate_files import load_pem
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
 from kingbus.security.secrets import ClusterSecret
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 _log = get_logger("admin")
 
@@ -41,24 +47,28 @@ class AdminTls:
         hosts: Sequence[str],
         cluster_id: int,
         member_id: int,
-        issuer: Issuer,
-        runner: Threads,
+        issuer: CertificateIssuer,
+        runner: BlockingCallRunner,
     ) -> None:
         """Create the admin API's TLS context, with a temporary certificate unless certificate files
         are configured.
 
         `hosts` are the host names and IP addresses for which issued certificates are valid.
         """
-        self._of_clients: Lineage | None = None
+        self._of_clients: AuthorityLineage | None = None
         self._pair = credentials.admin_pair
         self._clients = credentials.admin_clients
         self._hosts = tuple(dict.fromkeys(hosts))
-        self._identity = Identity(cluster_id=cluster_id, member_id=member_id, role=API)
+        self._identity = MemberCertificateIdentity(
+            cluster_id=cluster_id, member_id=member_id, role=ADMIN_API_ROLE
+        )
         self._issuer = issuer
         self._runner = runner
-        self._issued_by: Lineage | None = None
-        self._issued = self._issue_certificate(Authority.of(ClusterSecret.generate()))
-        self._use()
+        self._issued_by: AuthorityLineage | None = None
+        self._issued = self._issue_certificate(
+            ClusterCertificateAuthority.derive_from_cluster_key(ClusterSecret.generate())
+        )
+        self._activate_new_tls_context()
 
     async def refresh(self) -> None:
         """Reload changed certificate files of the admin API, and renew a cluster-issued certificate
@@ -67,8 +77,8 @@ class AdminTls:
         for kept in (self._pair, self._clients):
             if kept is not None:
                 await self._runner(kept.refresh)
-        lineage = self._issuer.lineage()
-        if self._pair is None and lineage is not None and self._is_due(lineage):
+        lineage = self._issuer.authority_lineage()
+        if self._pair is None and lineage is not None and self._is_renewal_due(lineage):
             self._issued = await self._runner(self._issue_certificate, lineage.trust.authority)
             self._issued_by = lineage
             _log.info("the admin API has a certificate", hosts=", ".join(self._hosts))
@@ -81,15 +91,15 @@ class AdminTls:
             now is not before
             for now, before in zip(self._context_inputs(), self._used, strict=True)
         ):
-            self._use()
+            self._activate_new_tls_context()
 
     def revoked(self) -> Revocations:
         """Return the revoked client certificates."""
-        lists = self._clients.value.lists if self._clients is not None else ()
+        lists = self._clients.value.revocation_lists if self._clients is not None else ()
         return self._issuer.revoked().with_revocation_lists(lists)
 
-    def _is_due(self, lineage: Lineage) -> bool:
-        return lineage != self._issued_by or self._issued.is_due(datetime.now(UTC))
+    def _is_renewal_due(self, lineage: AuthorityLineage) -> bool:
+        return lineage != self._issued_by or self._issued.is_due_for_renewal(datetime.now(UTC))
 
     def _context_inputs(self) -> tuple[object, ...]:
         """Return the objects from which the TLS context is built, so that changes can be
@@ -101,11 +111,11 @@ class AdminTls:
             self._clients.value if self._clients is not None else self._of_clients,
         )
 
-    def _use(self) -> None:
+    def _activate_new_tls_context(self) -> None:
         used = self._context_inputs()
         self.context, self._used = self._build_tls_context(), used
 
-    def _issue_certificate(self, authority: Authority) -> IssuedCertificate:
+    def _issue_certificate(self, authority: ClusterCertificateAuthority) -> IssuedCertificate:
         names = [to_subject_alt_name(host) for host in self._hosts]
         return authority.issue(self._identity, datetime.now(UTC), hosts=names)
 
@@ -131,7 +141,7 @@ class AdminTls:
         if self._pair is not None:
             pair = self._pair.value
             yield CertificateState(
-                use="admin",
+                certificate_purpose="admin",
                 file=str(pair.cert),
                 expires=pair.expires,
                 problem=self._pair.problem,
@@ -139,11 +149,11 @@ class AdminTls:
             )
         elif self._issued_by is not None:
             made = x509.load_pem_x509_certificate(self._issued.certificate.encode())
-            yield CertificateState(use="admin", expires=made.not_valid_after_utc)
+            yield CertificateState(certificate_purpose="admin", expires=made.not_valid_after_utc)
         if self._clients is not None and self._clients.problem:
             file = str(self._clients.value.path)
             yield CertificateState(
-                use="admin",
+                certificate_purpose="admin",
                 file=file,
                 problem=self._clients.problem,
                 is_outdated=self._clients.is_outdated,

@@ -9,13 +9,13 @@ from typing import Protocol
 from kingbus import metrics
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.problems import Problem
-from kingbus.security.authority import Lineage
+from kingbus.security.authority import AuthorityLineage
 from kingbus.security.authority_note import write_ca_generation_file
 from kingbus.security.certificate_files import CertificateError
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
 from kingbus.servers.wire.tls import SourceTlsContextCache
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 EXPIRY_WARNING_PERIOD = timedelta(days=14)
 """How long before its expiry a certificate file causes a warning. Operators must replace files,
@@ -23,10 +23,10 @@ whereas the cluster renews its own certificates.
 """
 
 
-class Issuer(Protocol):
+class CertificateIssuer(Protocol):
     """The cluster's own certificate authority."""
 
-    def lineage(self) -> Lineage | None:
+    def authority_lineage(self) -> AuthorityLineage | None:
         """Return the cluster's current certificate authority with its predecessors from earlier key
         rotations. Return None if this node does not have the cluster key yet.
         """
@@ -40,7 +40,7 @@ class Issuer(Protocol):
         """Return whether any certificate from this authority is valid for an admin API login."""
 
 
-class CertificateUse(Protocol):
+class CertificateProvider(Protocol):
     """The certificates for one purpose, such as the admin API or the peer port."""
 
     async def refresh(self) -> None:
@@ -58,7 +58,7 @@ class Certificates:
 
     def __init__(
         self,
-        uses: Sequence[CertificateUse],
+        uses: Sequence[CertificateProvider],
         *,
         replicas: Callable[[], Iterable[tuple[int, str]]] = tuple,
     ) -> None:
@@ -95,7 +95,7 @@ class Certificates:
                 code, text = "certificate-expires", f"{state.file} expires {own_until:%Y-%m-%d}"
             else:
                 continue
-            yield Problem(code=code, text=f"certificate ({state.use}): {text}")
+            yield Problem(code=code, text=f"certificate ({state.certificate_purpose}): {text}")
         due = [each for each in self._replicas() if each[0] < soon.timestamp()]
         if due:
             until, host = min(due)
@@ -115,13 +115,13 @@ class Certificates:
         metrics.CERTIFICATE_EXPIRY.clear()
         metrics.CERTIFICATE_PROBLEM.clear()
         for state in self.states():
-            labels = (state.use, state.file)
+            labels = (state.certificate_purpose, state.file)
             metrics.CERTIFICATE_PROBLEM.labels(*labels).set(bool(state.problem))
             if state.expires is not None:
                 metrics.CERTIFICATE_EXPIRY.labels(*labels).set(state.expires.timestamp())
 
 
-class AuthorityNote:
+class AuthorityFileWriter:
     """Saves which generation of the cluster's certificate authority is current in a file of the
     data directory.
 
@@ -129,17 +129,17 @@ class AuthorityNote:
     first authority.
     """
 
-    def __init__(self, path: Path, issuer: Issuer, runner: Threads) -> None:
+    def __init__(self, path: Path, issuer: CertificateIssuer, runner: BlockingCallRunner) -> None:
         self._path = path
         self._issuer = issuer
         self._runner = runner
-        self._noted: Lineage | None = None
+        self._noted: AuthorityLineage | None = None
 
     async def refresh(self) -> None:
         """Record the cluster's certificate authority in the data directory, if a key rotation has
         changed the authority.
         """
-        lineage = self._issuer.lineage()
+        lineage = self._issuer.authority_lineage()
         if lineage is not None and lineage.former and lineage != self._noted:
             # Ignore a write error, because a full disk must not stop the node. The next refresh
             # tries again.
@@ -160,7 +160,9 @@ class SourceCertificates:
     `options` returns the TLS options of every channel's source.
     """
 
-    def __init__(self, options: Callable[[], Iterable[TlsOptions]], runner: Threads) -> None:
+    def __init__(
+        self, options: Callable[[], Iterable[TlsOptions]], runner: BlockingCallRunner
+    ) -> None:
         self.contexts = SourceTlsContextCache()
         self._options = options
         self._runner = runner

@@ -6,30 +6,32 @@ from collections.abc import Callable
 
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.service.operations import Operations
-from kingbus.relay.relays import Relays
-from kingbus.security.authority import Lineage
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.security.authority import AuthorityLineage
 from kingbus.security.revocations import Revocations
 
 
 class ClusterAuthority:
-    """Gives the TLS ports access to the cluster's authority. Implements `certificates.Issuer`."""
+    """Gives the TLS ports access to the cluster's authority. Implements
+    `certificates.CertificateIssuer`.
+    """
 
     def __init__(
-        self, keys: KeyDistribution, relays: Relays, operations: Callable[[], Operations]
+        self, keys: KeyDistribution, relays: RelayStateMachine, operations: Callable[[], Operations]
     ) -> None:
         self._keys = keys
         self._relays = relays
         self._operations = operations
 
-    def lineage(self) -> Lineage | None:
+    def authority_lineage(self) -> AuthorityLineage | None:
         """Return the certificate authority and its predecessors, or None without the cluster
         key.
         """
-        return self._keys.lineage
+        return self._keys.client_ca_history
 
     def revoked(self) -> Revocations:
         """Return the client certificates that the cluster has revoked."""
-        return Revocations.of(self._relays.state.cluster_key)
+        return Revocations.from_key_announcement(self._relays.state.cluster_key)
 
     def accepts_certificate_logins(self) -> bool:
         """Return whether a certificate that the cluster issued can replace an account's

@@ -10,17 +10,17 @@ from functools import partial
 
 from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
-from kingbus.daemon.tls.certificates import Issuer
+from kingbus.daemon.tls.certificates import CertificateIssuer
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.certificate import GeneratedCertificate, LoginKey
-from kingbus.security.authority import Lineage
-from kingbus.security.certificate_files import Authorities, CertificatePair
+from kingbus.security.authority import AuthorityLineage
+from kingbus.security.certificate_files import CaCertificateBundle, CertificatePair
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 ServerCertificate = CertificatePair | GeneratedCertificate | None
-ClientAuthorities = Authorities | Lineage | None
+ClientAuthorities = CaCertificateBundle | AuthorityLineage | None
 
 
 class ListenerTls:
@@ -32,9 +32,9 @@ class ListenerTls:
         self,
         settings: ServerTls,
         credentials: Credentials,
-        runner: Threads,
+        runner: BlockingCallRunner,
         *,
-        issuer: Issuer,
+        issuer: CertificateIssuer,
         listeners: Callable[[], Iterable[BinlogServer]],
     ) -> None:
         self._settings = settings
@@ -59,11 +59,11 @@ class ListenerTls:
         return self._settings.is_required
 
     @property
-    def refused(self) -> Revocations:
+    def revoked_certificates(self) -> Revocations:
         """All revoked client certificates, of the cluster and of other authorities."""
         clients = self._configured_clients
         return self._issuer.revoked().with_revocation_lists(
-            clients.value.lists if clients is not None else ()
+            clients.value.revocation_lists if clients is not None else ()
         )
 
     async def show(self, made: GeneratedCertificate) -> None:
@@ -86,7 +86,7 @@ class ListenerTls:
             if kept is not None:
                 await self._runner(kept.refresh)
         for server in self._listeners():
-            server.revoke(self.refused)
+            server.set_revoked_certificates(self.revoked_certificates)
         await self._rebuild_tls_contexts()
 
     def _context_inputs(self) -> tuple[ServerCertificate, ClientAuthorities]:
@@ -97,7 +97,7 @@ class ListenerTls:
             return None, None
         shown = self._configured.value if self._configured is not None else self._made
         clients = self._configured_clients
-        return shown, clients.value if clients is not None else self._issuer.lineage()
+        return shown, clients.value if clients is not None else self._issuer.authority_lineage()
 
     async def _rebuild_tls_contexts(self) -> None:
         shown, clients = sources = self._context_inputs()
@@ -126,7 +126,7 @@ class ListenerTls:
             return make(), None
         asking = _with_client_verification(make(), clients)
         # If authorities are configured, every client certificate must be verified.
-        return asking if isinstance(clients, Authorities) else make(), asking
+        return asking if isinstance(clients, CaCertificateBundle) else make(), asking
 
     def states(self) -> Iterable[CertificateState]:
         """Yield the state of the server certificate, and any problem with the client CA file."""
@@ -135,31 +135,36 @@ class ListenerTls:
         if self._configured is not None:
             pair = self._configured.value
             yield CertificateState(
-                use="server",
+                certificate_purpose="server",
                 file=str(pair.cert),
                 expires=pair.expires,
                 problem=self._configured.problem,
                 is_outdated=self._configured.is_outdated,
             )
         elif self._made is not None:
-            yield CertificateState(use="server", expires=self._made.x509.not_valid_after_utc)
+            yield CertificateState(
+                certificate_purpose="server", expires=self._made.x509.not_valid_after_utc
+            )
         clients = self._configured_clients
         if clients is not None and clients.problem:
             file = str(clients.value.path)
             yield CertificateState(
-                use="server", file=file, problem=clients.problem, is_outdated=clients.is_outdated
+                certificate_purpose="server",
+                file=file,
+                problem=clients.problem,
+                is_outdated=clients.is_outdated,
             )
 
 
 def _with_client_verification(
-    context: ssl.SSLContext, clients: Authorities | Lineage
+    context: ssl.SSLContext, clients: CaCertificateBundle | AuthorityLineage
 ) -> ssl.SSLContext:
     """Configure `context` to verify client certificates against the authorities in `clients`, and
     return the context.
 
     As in MySQL, a client that sends no certificate can still complete the TLS handshake.
     """
-    if isinstance(clients, Authorities):
+    if isinstance(clients, CaCertificateBundle):
         clients.load_into(context)
     else:
         context.load_verify_locations(cadata=clients.client_authorities_pem())

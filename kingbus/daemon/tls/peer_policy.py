@@ -9,12 +9,12 @@ from collections.abc import Callable, Collection
 from typing import Protocol
 
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.daemon.tls.peer_trust import PeerTrust
-from kingbus.security.authority import Trust
+from kingbus.daemon.tls.peer_trust import PeerCertificateRule
+from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret
 
 
-class PeerSecrets(Protocol):
+class PeerSecurityComponents(Protocol):
     """The objects that know the current cluster key, and whether members must present TLS
     certificates to each other.
     """
@@ -24,18 +24,20 @@ class PeerSecrets(Protocol):
         """The object that holds and distributes the cluster key."""
 
     @property
-    def peer_trust(self) -> PeerTrust:
+    def peer_trust(self) -> PeerCertificateRule:
         """The object that decides whether members must have certificates."""
 
 
-class PeerPolicy:
+class PeerTlsPolicy:
     """Gives the TLS layer between members the current cluster key, the trusted authorities, and
     whether certificates are required.
 
     `first_key` is used until the Raft log has announced the cluster key.
     """
 
-    def __init__(self, secrets: Callable[[], PeerSecrets], first_key: ClusterSecret | None) -> None:
+    def __init__(
+        self, secrets: Callable[[], PeerSecurityComponents], first_key: ClusterSecret | None
+    ) -> None:
         self._secrets = secrets
         self._first_key = first_key
 
@@ -43,11 +45,11 @@ class PeerPolicy:
         """Return the cluster key, or None if this node does not have it yet."""
         return self._secrets().keys.secret or self._first_key
 
-    def trust(self) -> Trust | None:
+    def trust(self) -> TrustedAuthorities | None:
         """Return the certificate authorities that members' certificates may come from, or None if
         the Raft log has no cluster key yet.
         """
-        return self._secrets().keys.trust
+        return self._secrets().keys.peer_certificate_authorities
 
     def is_required(self) -> bool:
         """Return whether this node refuses connections from members that present no TLS

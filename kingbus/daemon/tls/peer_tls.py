@@ -24,30 +24,37 @@ from kingbus.pb import peer_pb2
 from kingbus.security.authority import (
     CERTIFICATE_LIFETIME,
     MEMBER_ROLE,
-    Identity,
     IssuedCertificate,
-    Trust,
+    MemberCertificateIdentity,
+    TrustedAuthorities,
     parse_certificate,
 )
-from kingbus.security.certificate_files import Authorities, CertificatePair, host_mismatch, load_pem
+from kingbus.security.certificate_files import (
+    CaCertificateBundle,
+    CertificatePair,
+    host_mismatch,
+    load_pem,
+)
 from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
 from kingbus.security.secrets import ClusterSecret
-from kingbus.storage.directory import Identity as StoredIdentity
-from kingbus.threads import Threads
+from kingbus.storage.directory import NodeIdentity as StoredIdentity
+from kingbus.threads import BlockingCallRunner
 from kingbus.transport.connection import Connection, accept_tls, dial
 from kingbus.transport.errors import PeerUnreachableError, TlsError
 from kingbus.transport.hello import Verdict
 from kingbus.transport.security import doubt_receiver, judge_identity, judge_unproven
 from kingbus.transport.tls import CLUSTER_NAME, begins_with_tls, client_context, server_context
 
-_NON_MEMBER_IDENTITY = Identity(cluster_id=0, member_id=0, role="none")
+_NON_MEMBER_IDENTITY = MemberCertificateIdentity(cluster_id=0, member_id=0, role="none")
 
 
-def certificate_identity(stored: StoredIdentity) -> Identity:
+def certificate_identity(stored: StoredIdentity) -> MemberCertificateIdentity:
     """Return the identity (cluster id, member id and role) for this member's TLS certificate, from
     the identity that is stored in its data directory.
     """
-    return Identity(cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ROLE)
+    return MemberCertificateIdentity(
+        cluster_id=stored.cluster_id, member_id=stored.member_id, role=MEMBER_ROLE
+    )
 
 
 class PeerTls:
@@ -61,15 +68,15 @@ class PeerTls:
 
     def __init__(
         self,
-        identity: Identity | None,
+        identity: MemberCertificateIdentity | None,
         *,
         secret: Callable[[], ClusterSecret | None] = lambda: None,
-        trust: Callable[[], Trust | None] = lambda: None,
-        seen: Trust | None = None,
+        trust: Callable[[], TrustedAuthorities | None] = lambda: None,
+        seen: TrustedAuthorities | None = None,
         is_required: Callable[[], bool] = lambda: False,
         newcomers: Callable[[], Collection[int]] = frozenset,
         is_plain: bool = False,
-        files: "PeerFiles | None" = None,
+        files: "PeerCertificateFiles | None" = None,
     ) -> None:
         self._identity = identity
         self._secret = secret
@@ -104,14 +111,16 @@ class PeerTls:
                 connection = await dial(
                     url,
                     timeout_seconds=timeout_seconds,
-                    ssl_context=contexts.strict_client,
+                    ssl_context=contexts.verifying_client_context,
                     names_host=self._files is not None,
                 )
             except TlsError as error:
                 if error.is_silent or not await self._probe_newer_authority(url, timeout_seconds):
                     raise
                 return await self.dial(url, timeout_seconds=timeout_seconds)
-            connection.doubt = partial(contexts.doubt, connection.certificate, url)
+            connection.doubt = partial(
+                contexts.describe_identity_mismatch, connection.certificate, url
+            )
         else:
             try:
                 context = contexts.client
@@ -148,7 +157,12 @@ class PeerTls:
         claimed id against its TLS certificate.
         """
         if connection.certificate:
-            return judge_identity(hello, verdict, Identity.of(connection.certificate), cluster)
+            return judge_identity(
+                hello,
+                verdict,
+                MemberCertificateIdentity.from_certificate(connection.certificate),
+                cluster,
+            )
         if not self._is_required():
             return verdict
         return judge_unproven(
@@ -165,7 +179,7 @@ class PeerTls:
         trust, identity = self._current_authorities(), self._identity
         if self._files is None or trust is None or identity is None or not connection.certificate:
             return None
-        client = Identity.of(connection.certificate)
+        client = MemberCertificateIdentity.from_certificate(connection.certificate)
         if client is None or client.role != MEMBER_ROLE:
             return None
         return peer_pb2.MemberProof(
@@ -192,15 +206,15 @@ class PeerTls:
         """Yield the state of the certificates that are used for connections between members."""
         made = self._made
         if made is not None and made.trust is not None:
-            yield CertificateState(use="peer", expires=made.expires)
+            yield CertificateState(certificate_purpose="peer", expires=made.expires)
         if self._files is not None:
             yield from self._files.states()
 
-    def _current_authorities(self) -> Trust | None:
+    def _current_authorities(self) -> TrustedAuthorities | None:
         trust, secret = self._trust(), self._secret()
         if trust is None and secret is not None:
-            trust = Trust.of(secret, None)
-        if trust is not None and self.seen is not None and trust.precedes(self.seen):
+            trust = TrustedAuthorities.from_key_announcement(secret, None)
+        if trust is not None and self.seen is not None and trust.is_older_than(self.seen):
             return self.seen
         return trust
 
@@ -235,21 +249,21 @@ class PeerTls:
     def _contexts(self) -> "_PeerTlsContexts":
         trust, now = self._current_authorities(), datetime.now(UTC)
         made = self._made
-        if made is None or made.trust != trust or made.is_due(now):
+        if made is None or made.trust != trust or made.is_renewal_due(now):
             self._made = made = _PeerTlsContexts.make(self._identity, trust, now, self._files)
         return made
 
 
 @dataclass(slots=True, kw_only=True)
-class PeerFiles:
+class PeerCertificateFiles:
     """The files that the operator has configured under `tls.peer`: this member's certificate and
     key, and the CA file that verifies other members' certificates.
     """
 
     pair: ReloadedFiles[CertificatePair]
-    authorities: ReloadedFiles[Authorities]
-    runner: Threads
-    _refusal: str | None = field(default=None, init=False)
+    trusted_ca_file: ReloadedFiles[CaCertificateBundle]
+    runner: BlockingCallRunner
+    _verification_error: str | None = field(default=None, init=False)
     """Why the configured CA file does not accept this member's own certificate, or an empty string
     if it does. None until the files are first checked.
     """
@@ -265,11 +279,11 @@ class PeerFiles:
         Such a mismatch would go unnoticed on open connections, and would break the cluster when
         members reconnect, perhaps months later.
         """
-        pair, authorities = self.pair, self.authorities
+        pair, authorities = self.pair, self.trusted_ca_file
 
-        def reason_to_reject_files(trusted: Authorities, *shown: CertificatePair) -> str:
-            refusals = [trusted.refusal(each) for each in shown]
-            is_worse = all(refusals) and not authorities.value.refusal(pair.value)
+        def reason_to_reject_files(trusted: CaCertificateBundle, *shown: CertificatePair) -> str:
+            refusals = [trusted.verification_problem(each) for each in shown]
+            is_worse = all(refusals) and not authorities.value.verification_problem(pair.value)
             return refusals[0] if is_worse else ""
 
         def refresh_pair() -> bool:
@@ -281,32 +295,32 @@ class PeerFiles:
             # until its CA file was loaded.
             refresh_pair()
             has_changed = True
-        if has_changed or self._refusal != "":
-            self._refusal = authorities.value.refusal(pair.value)
+        if has_changed or self._verification_error != "":
+            self._verification_error = authorities.value.verification_problem(pair.value)
         return has_changed
 
     def states(self) -> Iterator[CertificateState]:
         """Yield the state of the operator's certificate, and any problem with the CA file."""
-        pair, problem = self.pair.value, self.pair.problem or self._refusal or ""
+        pair, problem = self.pair.value, self.pair.problem or self._verification_error or ""
         yield CertificateState(
-            use="peer", file=str(pair.cert), expires=pair.expires, problem=problem
+            certificate_purpose="peer", file=str(pair.cert), expires=pair.expires, problem=problem
         )
-        if self.authorities.problem:
-            file = str(self.authorities.value.path)
+        if self.trusted_ca_file.problem:
+            file = str(self.trusted_ca_file.value.path)
             yield CertificateState(
-                use="peer",
+                certificate_purpose="peer",
                 file=file,
-                problem=self.authorities.problem,
-                is_outdated=self.authorities.is_outdated,
+                problem=self.trusted_ca_file.problem,
+                is_outdated=self.trusted_ca_file.is_outdated,
             )
 
 
-def peer_files(credentials: Credentials, runner: Threads) -> PeerFiles | None:
+def peer_files(credentials: Credentials, runner: BlockingCallRunner) -> PeerCertificateFiles | None:
     """Return the configured certificate files for the peer port, or None if there are none."""
     pair, authorities = credentials.peer_pair, credentials.peer_authorities
     if pair is None or authorities is None:
         return None
-    return PeerFiles(pair=pair, authorities=authorities, runner=runner)
+    return PeerCertificateFiles(pair=pair, trusted_ca_file=authorities, runner=runner)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -318,39 +332,43 @@ class _PeerTlsContexts:
     peer can verify.
     """
 
-    trust: Trust | None
-    is_due: Callable[[datetime], bool]
+    trust: TrustedAuthorities | None
+    is_renewal_due: Callable[[datetime], bool]
     expires: datetime
     client: ssl.SSLContext
-    strict_client: ssl.SSLContext
+    verifying_client_context: ssl.SSLContext
     server: ssl.SSLContext
 
     @classmethod
     def make(
-        cls, identity: Identity | None, trust: Trust | None, now: datetime, files: PeerFiles | None
+        cls,
+        identity: MemberCertificateIdentity | None,
+        trust: TrustedAuthorities | None,
+        now: datetime,
+        files: PeerCertificateFiles | None,
     ) -> Self:
-        authority = (trust or Trust(secret=ClusterSecret.generate())).authority
+        authority = (trust or TrustedAuthorities(secret=ClusterSecret.generate())).authority
         issued = authority.issue(identity or _NON_MEMBER_IDENTITY, now)
-        authorities = trust.accepted() if trust is not None else ""
+        authorities = trust.accepted_authorities_pem() if trust is not None else ""
         server = server_context(authorities)
         _load_certificate(server, issued)
         client, strict = client_context(""), client_context(authorities)
         if files is not None:
-            files.authorities.value.load_into(strict)
+            files.trusted_ca_file.value.load_into(strict)
             _select_certificate_by_sni(server, authorities, files.pair.value)
         if trust is not None and identity is not None:
             _load_certificate(client, issued)
             _load_certificate(strict, issued)
         return cls(
             trust=trust,
-            is_due=issued.is_due,
+            is_renewal_due=issued.is_due_for_renewal,
             expires=now + CERTIFICATE_LIFETIME,
             client=client,
-            strict_client=strict,
+            verifying_client_context=strict,
             server=server,
         )
 
-    def doubt(
+    def describe_identity_mismatch(
         self, certificate: bytes, url: str, hello: peer_pb2.Hello, reply: peer_pb2.HelloReply
     ) -> str:
         """Return why the server at `url` is not the member that this node meant to reach, or "" if
@@ -360,12 +378,14 @@ class _PeerTlsContexts:
         so the reply has to prove which member is answering.
         """
         if self.trust is None or self.trust.has_issued(certificate):
-            return doubt_receiver(hello, Identity.of(certificate))
+            return doubt_receiver(hello, MemberCertificateIdentity.from_certificate(certificate))
         host = PeerAddress.parse(url).host
         if problem := host_mismatch(parse_certificate(certificate), host):
             return f"the certificate there {problem}"
         proof = reply.proof
-        member = Identity(cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER_ROLE)
+        member = MemberCertificateIdentity(
+            cluster_id=proof.cluster_id, member_id=proof.member_id, role=MEMBER_ROLE
+        )
         if not self.trust.verifies_ownership_proof(
             member, sha256(certificate).digest(), proof.signature
         ):

@@ -18,7 +18,7 @@ _log = log.get_logger("daemon")
 PEER_TLS_VERSION_MIN = version_needed(Command(member_attributes=MemberAttributes(peer_tls=True)))
 
 
-class PeerTrust:
+class PeerCertificateRule:
     """Makes TLS certificates mandatory between members once every member has a certificate, by
     recording that rule in the Raft log.
 
@@ -93,10 +93,10 @@ class PeerTrust:
             return True
         return (
             all(each in self._view.state().members for each in ids)
-            and self._view.state().lowest_version(ids) >= PEER_TLS_VERSION_MIN
+            and self._view.state().highest_common_format_version(ids) >= PEER_TLS_VERSION_MIN
         )
 
-    def lacking(self) -> list[str]:
+    def members_lacking_certificates(self) -> list[str]:
         """Return the names of the members that have no certificate."""
         return members_without_certificates(self._view.cluster(), self._view.state())
 
@@ -127,5 +127,9 @@ class PeerTrust:
             if not self._is_remembered:
                 await self._remember()
                 self._is_remembered = True
-        elif self._view.leads() and not self._is_standalone and not self.lacking():
+        elif (
+            self._view.leads()
+            and not self._is_standalone
+            and not self.members_lacking_certificates()
+        ):
             await self._require()

@@ -8,35 +8,39 @@ from kingbus.daemon.copy.donating import DonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.freshness import AccountFreshness
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.daemon.reopening import Reopening
+from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.peer_policy import PeerPolicy
+from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
 from kingbus.daemon.tls.peer_tls import PeerTls, certificate_identity, peer_files
 from kingbus.node.discovery import register_discovery_calls
-from kingbus.node.machine import SteadyPathParts
+from kingbus.node.machine import FastPathComponents
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.storage.snapshot_files import write_start_file
-from kingbus.threads import Threads, WriterThread
+from kingbus.threads import BlockingCallRunner, WriterThread
 from kingbus.transport.transport import Transport
 
 
-class Consensus:
+class ConsensusComponents:
     """The objects that make this node a cluster member: transport, Raft driver and file copying."""
 
     def __init__(
-        self, opened: OpenedNode, runner: Threads, policy: PeerPolicy, reopening: Reopening
+        self,
+        opened: OpenedNode,
+        runner: BlockingCallRunner,
+        policy: PeerTlsPolicy,
+        reopening: NodeReopenController,
     ) -> None:
-        config, prepared, relays = opened.options.config, opened.prepared, opened.relays
+        config, prepared, relays = opened.options.config, opened.bootstrap_result, opened.relays
         member_id, generator = prepared.identity.member_id, random.SystemRandom()
         self.encrypts = config.peer_tls.mode != "disabled"
-        self.room = DiskSpaceMonitor(store=opened.store, ballast=opened.ballast, runner=runner)
+        self.room = DiskSpaceMonitor(store=opened.store, ballast=opened.ballast_file, runner=runner)
         self.peer_tls = PeerTls(
             certificate_identity(prepared.identity),
             secret=policy.secret,
             trust=policy.trust,
-            seen=opened.seen,
+            seen=opened.newer_peer_authorities,
             is_required=policy.is_required,
             newcomers=policy.newcomers,
             is_plain=not self.encrypts,
@@ -44,7 +48,7 @@ class Consensus:
         )
         self.transport = Transport(
             member_id=member_id,
-            cluster=prepared.foreseen or prepared.cluster,
+            cluster=prepared.expected_membership or prepared.cluster,
             random=generator,
             command_version=COMMAND_VERSION,
             security=self.peer_tls,
@@ -59,22 +63,22 @@ class Consensus:
             random=generator,
             # Give Raft its own threads, so that a log write never waits for a thread that a reader
             # is using.
-            runner=Threads(4),
+            runner=BlockingCallRunner(4),
             settings=NodeSettings(
                 heartbeat_seconds=config.heartbeat_interval,
                 election_seconds=config.election_timeout,
             ),
             bootstrap=prepared.bootstrap,
-            foreseen=prepared.foreseen,
+            foreseen=prepared.expected_membership,
             snapshots=RelaySnapshots(
                 relays=relays,
                 database=opened.database,
                 runner=runner,
-                installed=relays.notify,
+                installed=relays.notify_config_watchers,
                 keep=partial(write_start_file, opened.directory),
             ),
             room=self.room,
-            steady=SteadyPathParts(relays, self.writer),
+            steady=FastPathComponents(relays, self.writer),
             weigh=relays.estimate_apply_cost,
         )
         self.transport.attach(self.node)
@@ -86,7 +90,7 @@ class Consensus:
             transport=self.transport,
             store=opened.store,
             database=opened.database,
-            lowest_version=self.view.lowest_version,
+            lowest_version=self.view.common_log_version,
             are_commits_waiting=opened.relays.default.pacing.are_commits_waiting,
             runner=runner,
         )
@@ -97,7 +101,7 @@ class Consensus:
             store=opened.store,
             runner=runner,
             keys=opened.log_keys,
-            needs_index=opened.keeps_damage,
+            needs_index=opened.uses_damaged_database,
         )
         self.freshness = AccountFreshness(
             self.node,
@@ -109,7 +113,7 @@ class Consensus:
         register_discovery_calls(
             self.transport,
             self.node,
-            took_part=self.view.took_part,
+            took_part=self.view.has_published_attributes,
             key_id=self.view.announced_key_id,
             origin_id=prepared.identity.origin_id,
             requires_tls=policy.is_required,

@@ -22,23 +22,23 @@ from kingbus.admin.status.node_health import NodeHealth
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.authentication import AUTH_CALL_METHOD as AUTHENTICATION_METHOD
 from kingbus.daemon.authentication import ClusterAuthentication
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.configured.initial import ConfiguredChannels
 from kingbus.daemon.configured.reload import PasswordReloader
-from kingbus.daemon.endpoints import Endpoints
-from kingbus.daemon.gauges import Gauges
-from kingbus.daemon.identity import IdentityDraw
+from kingbus.daemon.endpoints import HttpEndpoints
+from kingbus.daemon.gauges import ScrapeTimeGauges
+from kingbus.daemon.identity import ServerIdentityGenerator
 from kingbus.daemon.node_problems import NodeProblems
 from kingbus.daemon.problem_gauge import ProblemGauge
-from kingbus.daemon.side_tasks import SideTasks
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_tls import PeerTls
-from kingbus.daemon.wiring.consensus import Consensus
-from kingbus.daemon.wiring.retention import Retention
-from kingbus.daemon.wiring.security import Security
+from kingbus.daemon.wiring.consensus import ConsensusComponents
+from kingbus.daemon.wiring.retention import RetentionComponents
+from kingbus.daemon.wiring.security import SecurityComponents
 from kingbus.node.dial_back import dial_back
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from kingbus.transport.transport import Transport
 
 
@@ -50,19 +50,19 @@ class ControlPlane:
     def __init__(
         self,
         opened: OpenedNode,
-        runner: Threads,
+        runner: BlockingCallRunner,
         *,
         sockets: Sockets,
-        consensus: Consensus,
-        retention: Retention,
-        security: Security,
-        identity: IdentityDraw,
-        channels: ChannelView,
+        consensus: ConsensusComponents,
+        retention: RetentionComponents,
+        security: SecurityComponents,
+        identity: ServerIdentityGenerator,
+        channels: AllChannelsView,
         configured_channels: ConfiguredChannels,
     ) -> None:
         config, relays, node = opened.options.config, opened.relays, consensus.node
         self.authentication = _build_authentication(opened, consensus)
-        self.side_tasks = SideTasks()
+        self.side_tasks = BackgroundTaskSupervisor()
         self.webhook = _build_webhook(opened, consensus)
         self.reloading = PasswordReloader(
             config,
@@ -70,21 +70,25 @@ class ControlPlane:
             runner=runner,
         )
         problems = NodeProblems(
-            opened=opened,
-            view=consensus.view,
-            reopening=consensus.reopening,
+            opened_node=opened,
+            cluster_view=consensus.view,
+            reopen_controller=consensus.reopening,
             authentication=self.authentication,
-            security=(security.peer_trust, security.certificates, security.rotation),
+            security_problem_sources=(
+                security.peer_trust,
+                security.certificates,
+                security.rotation,
+            ),
             side_tasks=self.side_tasks,
             webhook=self.webhook,
-            capacity=retention.capacity,
+            storage_capacity=retention.capacity,
             archiving=retention.archiving,
             configured_channels=configured_channels,
             channels=channels,
         )
         archiving = retention.archiving
         self.operations = Operations(
-            name=opened.prepared.identity.name,
+            name=opened.bootstrap_result.identity.name,
             version=__version__,
             node=node,
             relays=relays,
@@ -94,23 +98,25 @@ class ControlPlane:
             rotation=security.rotation,
             election_timeout=config.election_timeout,
             health=NodeHealth(
-                problems=problems.all,
+                problems=problems.collect_problems,
                 certificates=security.certificates.states,
-                copying=consensus.recipient.progress,
-                measures=retention.measures.now,
-                attempts=channels.attempts,
-                disk_fault=retention.capacity.disk_fault,
-                damage=lambda: opened.store.damage or opened.database.damage,
-                at_rest=opened.store.at_rest_status,
+                get_data_copy_progress=consensus.recipient.progress,
+                measures=retention.measures.latest_measurements,
+                get_replica_login_attempts=channels.recent_connection_attempts,
+                get_disk_write_error=retention.capacity.describe_disk_fault,
+                get_log_damage=lambda: (
+                    opened.store.corruption_message or opened.database.corruption_message
+                ),
+                get_storage_encoding=opened.store.get_encoding_status,
             ),
             services=NodeServices(
-                dial_back=partial(dial_back, dial=PeerTls(None).dial),
-                drain=retention.neighbours.drain,
-                encrypts=consensus.encrypts,
-                has_identity=identity.wait,
-                knows_accounts=consensus.freshness.wait,
-                reload=self.reloading.reload,
-                ask_ports=probe_down_members,
+                check_joiner_reachable=partial(dial_back, dial=PeerTls(None).dial),
+                move_replicas_off_member=retention.neighbours.drain,
+                uses_peer_tls=consensus.encrypts,
+                wait_for_cluster_identity=identity.wait,
+                wait_for_current_accounts=consensus.freshness.wait,
+                reload_password_files=self.reloading.reload,
+                probe_admin_ports=probe_down_members,
                 storage=StorageOperations(
                     log=opened.store,
                     applied=consensus.view.applied,
@@ -118,7 +124,9 @@ class ControlPlane:
                     runner=runner,
                 ),
                 archive_checks=archiving.checks if archiving is not None else None,
-                backups_changed=archiving.backups.changed if archiving is not None else None,
+                copy_backup_list_to_archive=archiving.backups.sync_list_after_change
+                if archiving is not None
+                else None,
             ),
         )
         self.journal = JournalWriter(
@@ -126,19 +134,22 @@ class ControlPlane:
             relays=relays,
             channels=channels.by_name,
             seen=retention.purger.seen,
-            repairs=retention.repairs.take,
+            repairs=retention.repairs.pop_reported_repairs,
             examiner=self.operations.examiner,
         )
         self.problem_gauge = ProblemGauge(self.operations.examiner)
-        self.gauges = Gauges(
+        self.gauges = ScrapeTimeGauges(
             store=opened.store,
-            operations=self.operations,
+            admin_operations=self.operations,
             certificates=security.certificates,
-            purger=retention.purger,
+            binlog_purger=retention.purger,
             channels=channels,
         )
-        self.endpoints = Endpoints(
-            opened.options, sockets, security.admin_tls, self.authentication.required
+        self.endpoints = HttpEndpoints(
+            opened.options,
+            sockets,
+            security.admin_tls,
+            self.authentication.wait_for_required_credentials,
         )
         self._register_peer_methods(consensus.transport, security.keys)
 
@@ -157,37 +168,41 @@ class ControlPlane:
         transport.register(HISTORY_METHOD, operations.history.handle_call)
         reception = JoinCallHandler(forward=operations.forward, keys=keys, audit=operations.audit)
         transport.register(JOIN_METHOD, reception.handle_call, strangers=True, only_encrypted=True)
-        transport.register(AUTHENTICATION_METHOD, self.authentication.handle_call, newcomers=True)
+        transport.register(
+            AUTHENTICATION_METHOD, self.authentication.answer_peer_auth_query, newcomers=True
+        )
 
 
-def _build_authentication(opened: OpenedNode, consensus: Consensus) -> ClusterAuthentication:
-    prepared = opened.prepared
+def _build_authentication(
+    opened: OpenedNode, consensus: ConsensusComponents
+) -> ClusterAuthentication:
+    prepared = opened.bootstrap_result
     return ClusterAuthentication(
         consensus.view,
         member_id=prepared.identity.member_id,
         is_open=opened.options.config.auth.is_open,
-        has_joined=prepared.path != "start" and prepared.foreseen is not None,
-        foreseen=prepared.foreseen,
+        has_joined=prepared.path != "start" and prepared.expected_membership is not None,
+        foreseen=prepared.expected_membership,
         call=consensus.transport.call,
         is_far_behind=consensus.freshness.is_far_behind,
     )
 
 
-def _build_webhook(opened: OpenedNode, consensus: Consensus) -> Webhook | None:
+def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Webhook | None:
     events = opened.options.config.events
     if events is None:
         return None
     return Webhook(
         events.webhook,
         token=opened.options.credentials.events_token,
-        cluster_id=member_id_text(opened.prepared.identity.cluster_id),
+        cluster_id=member_id_text(opened.bootstrap_result.identity.cluster_id),
         leadership=consensus.node.leadership,
         state=consensus.view.state,
     )
 
 
 async def _apply_reloaded_credentials(
-    keys: KeyDistribution, channels: ChannelView, credentials: Credentials
+    keys: KeyDistribution, channels: AllChannelsView, credentials: Credentials
 ) -> list[str]:
     """Apply reloaded keys and passwords, and return a warning for each unused password."""
     await keys.reload_key_file()

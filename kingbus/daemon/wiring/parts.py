@@ -1,6 +1,6 @@
 """Builds all objects of a node, in the order in which they depend on each other.
 
-Three dependencies point backwards, and each is a `Deferred`:
+Three dependencies point backwards, and each is a `LateBoundReference`:
 
 * The transport needs the cluster key, which arrives over the transport.
 * The purger, the certificates and others cover all channels, and every channel uses them.
@@ -11,49 +11,53 @@ from functools import partial
 
 from kingbus import __version__
 from kingbus.admin.service.operations import Operations
-from kingbus.daemon.attributes import OwnAttributes
+from kingbus.daemon.attributes import MemberAttributePublisher
 from kingbus.daemon.channel import Channel, ChannelExtras, SharedByChannels
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.channels import Channels
 from kingbus.daemon.configured.initial import ConfiguredChannels
-from kingbus.daemon.configured.password_memory import PasswordMemory
+from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.daemon.configured.reconcile import ReconcileStep
-from kingbus.daemon.deferred import Deferred
-from kingbus.daemon.duties import Duties
-from kingbus.daemon.identity import IdentityDraw
+from kingbus.daemon.deferred import LateBoundReference
+from kingbus.daemon.duties import LeaderFitnessChecker
+from kingbus.daemon.identity import ServerIdentityGenerator
 from kingbus.daemon.new_voter import NewVoterCheck
 from kingbus.daemon.recoveries import RecoveryLeases
-from kingbus.daemon.reopening import Reopening
+from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.peer_policy import PeerPolicy
-from kingbus.daemon.wiring.consensus import Consensus
+from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
+from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.control_plane import ControlPlane
-from kingbus.daemon.wiring.retention import Retention
-from kingbus.daemon.wiring.security import Security
+from kingbus.daemon.wiring.retention import RetentionComponents
+from kingbus.daemon.wiring.security import SecurityComponents
 from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.state.command import COMMAND_VERSION
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 
 class NodeComponents:
     """All objects of one node."""
 
     def __init__(
-        self, opened: OpenedNode, sockets: Sockets, runner: Threads, reopening: Reopening
+        self,
+        opened: OpenedNode,
+        sockets: Sockets,
+        runner: BlockingCallRunner,
+        reopening: NodeReopenController,
     ) -> None:
-        security = Deferred[Security]()
-        channels = Deferred[Channels]()
-        operations = Deferred[Operations]()
+        security = LateBoundReference[SecurityComponents]()
+        channels = LateBoundReference[Channels]()
+        operations = LateBoundReference[Operations]()
         config, relays = opened.options.config, opened.relays
-        channel_view = ChannelView(channels)
+        channel_view = AllChannelsView(channels)
 
-        self.consensus = Consensus(
-            opened, runner, PeerPolicy(security, opened.first_key), reopening
+        self.consensus = ConsensusComponents(
+            opened, runner, PeerTlsPolicy(security, opened.first_key), reopening
         )
         node, view = self.consensus.node, self.consensus.view
-        self.retention = Retention(opened, runner, self.consensus, channel_view)
-        self.security = Security(
+        self.retention = RetentionComponents(opened, runner, self.consensus, channel_view)
+        self.security = SecurityComponents(
             opened,
             runner,
             sockets=sockets,
@@ -63,34 +67,34 @@ class NodeComponents:
         )
         security.bind(self.security)
 
-        passwords = PasswordMemory(opened.directory)
-        self._identity = IdentityDraw(node, relays)
+        passwords = PasswordDigestStore(opened.directory)
+        self._identity = ServerIdentityGenerator(node, relays)
         shared = SharedByChannels(
             options=opened.options,
             node=node,
-            relays=relays,
-            view=view,
-            served_id=opened.prepared.identity.served_id,
-            identity=self._identity,
-            operations=operations,
-            purger=self.retention.purger,
-            capacity=self.retention.capacity,
-            keys=self.security.keys,
-            neighbours=self.retention.neighbours,
+            channel_logs=relays,
+            cluster_view=view,
+            server_id_seed=opened.bootstrap_result.identity.original_cluster_id,
+            identity_generator=self._identity,
+            get_admin_operations=operations,
+            binlog_purger=self.retention.purger,
+            storage_capacity=self.retention.capacity,
+            key_distribution=self.security.keys,
+            replica_locations=self.retention.neighbours,
             tls=self.security.listener_tls,
             passwords=passwords,
             source_tls=self.security.source_tls.contexts,
             runner=runner,
-            users_applied=channel_view.apply_users,
-            knows_accounts=self.consensus.freshness.wait,
-            begins_trial=opened.begins_trial,
+            on_users_changed=channel_view.apply_user_accounts,
+            wait_for_current_accounts=self.consensus.freshness.wait,
+            starts_as_trial_restore=opened.starts_as_trial_restore,
             extras=_build_channel_extras(self.retention),
         )
         self.channels = Channels(
             relays=relays, build=partial(Channel, shared), changed=view.changed
         )
         channels.bind(self.channels)
-        node.handover.duties = Duties(
+        node.handover.duties = LeaderFitnessChecker(
             transport=self.consensus.transport,
             room=self.consensus.room,
             channels=channel_view,
@@ -119,13 +123,13 @@ class NodeComponents:
         operations.bind(self.control.operations)
 
         self.new_voter = NewVoterCheck(
-            opened.prepared,
+            opened.bootstrap_result,
             opened.directory,
             node=node,
             relays=relays,
             runner=runner,
-            passed=relays.notify,
-            ask=opened.ask if opened.first_key is None else None,
+            passed=relays.notify_config_watchers,
+            ask=opened.ask_for_membership if opened.first_key is None else None,
         )
         self._attributes = self._build_attribute_publisher(opened, channel_view)
         self._recoveries = RecoveryLeases(
@@ -136,11 +140,11 @@ class NodeComponents:
         )
 
     def _build_attribute_publisher(
-        self, opened: OpenedNode, channels: ChannelView
-    ) -> OwnAttributes:
-        return OwnAttributes(
+        self, opened: OpenedNode, channels: AllChannelsView
+    ) -> MemberAttributePublisher:
+        return MemberAttributePublisher(
             MemberAttributes(
-                member_id=opened.prepared.identity.member_id,
+                member_id=opened.bootstrap_result.identity.member_id,
                 admin_urls=[self.control.endpoints.admin_url],
                 version=__version__,
                 command_version=COMMAND_VERSION,
@@ -163,12 +167,12 @@ class NodeComponents:
         """
         return {
             "cluster key": self._set_up_identity_and_key,
-            "certificate": self.security.listener_certificate.step,
+            "certificate": self.security.listener_certificate.maintain_certificate,
             "certificates in use": self.security.certificates.refresh,
-            "attributes": self._attributes.announce,
+            "attributes": self._attributes.publish_if_changed,
             "certificates of members": self.security.peer_trust.step,
             "key rotation": self.security.rotation.step,
-            "channels": self._configured_channels.store,
+            "channels": self._configured_channels.add_missing_channels,
             "recoveries": self._recoveries.step,
         }
 
@@ -182,10 +186,12 @@ class NodeComponents:
             await self.security.keys.step()
 
 
-def _build_channel_extras(retention: Retention) -> ChannelExtras:
+def _build_channel_extras(retention: RetentionComponents) -> ChannelExtras:
     archiving = retention.archiving
     if archiving is None:
         return ChannelExtras()
     return ChannelExtras(
-        archive=archiving.archiver, dumper=archiving.served, readers=archiving.readers
+        archive=archiving.archiver,
+        wrap_dumper=archiving.wrap_dumper_with_archive,
+        list_non_replica_readers=archiving.files_needed_by_archiver,
     )

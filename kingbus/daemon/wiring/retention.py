@@ -3,38 +3,42 @@
 from typing import TYPE_CHECKING
 
 from kingbus.admin.journal.repairs import RepairReporter
-from kingbus.daemon.capacity import Capacity
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.capacity import StorageCapacity
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.disk import NodeDisk
-from kingbus.daemon.healer import Healer
-from kingbus.daemon.measures import Measures
+from kingbus.daemon.healer import LogSegmentRepairer
+from kingbus.daemon.measures import MachineResourceSampler
 from kingbus.daemon.packer import SegmentPacker
 from kingbus.daemon.peer_entries import PeerEntries
-from kingbus.daemon.replay import Replay
-from kingbus.daemon.replica_memory import ReplicaMemory
+from kingbus.daemon.replay import CatchUpThrottle
+from kingbus.daemon.replica_memory import KnownReplicasFile
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.wiring.consensus import Consensus
+from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.relay.noting import SpanSummaryBuilder
 from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocations
 from kingbus.replicas.nodes.neighbours import REPLICA_REPORT_RPC_METHOD as REPLICAS_METHOD
 from kingbus.retention.purger import Purger
 from kingbus.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
-from kingbus.state.retention import Policy
-from kingbus.threads import Threads
+from kingbus.state.retention import RetentionPolicy
+from kingbus.threads import BlockingCallRunner
 
 if TYPE_CHECKING:
-    from kingbus.daemon.startup.archive import Archiving
+    from kingbus.daemon.startup.archive import ArchiveComponents
 
 
-class Retention:
+class RetentionComponents:
     """Builds and holds the components that manage a node's stored binlogs: archiving, purging,
     compaction, repair, and tracking which files replicas still need.
     """
 
     def __init__(
-        self, opened: OpenedNode, runner: Threads, consensus: Consensus, channels: ChannelView
+        self,
+        opened: OpenedNode,
+        runner: BlockingCallRunner,
+        consensus: ConsensusComponents,
+        channels: AllChannelsView,
     ) -> None:
-        config, identity = opened.options.config, opened.prepared.identity
+        config, identity = opened.options.config, opened.bootstrap_result.identity
         node, transport, view = consensus.node, consensus.transport, consensus.view
         self.archiving = _build_archiving(opened, consensus, channels)
         disk = NodeDisk(
@@ -49,36 +53,38 @@ class Retention:
             disk=disk,
             transport=transport,
             others=view.other_members,
-            channels=channels.all,
-            policy=Policy(
-                keep_seconds=config.retain.keep_for,
+            channels=channels.list_channels,
+            policy=RetentionPolicy(
+                file_age_seconds_max=config.retain.keep_for,
                 files_min=config.retain.files_min,
-                replica_seconds=config.retain.replicas_for,
+                absent_replica_wait_seconds=config.retain.replicas_for,
             ),
             hosts=channels.replica_hosts,
-            departures=channels.take_ended_dumps,
+            departures=channels.pop_replica_disconnects,
         )
         self.packer = SegmentPacker(opened.store, view)
         self.repairs = RepairReporter(node, transport)
-        self.healer = Healer(
+        self.healer = LogSegmentRepairer(
             opened.store,
             PeerEntries(opened.store, transport, view),
             wake_writer=node.recheck_disk_space,
             record=self.repairs.record,
         )
-        self.replay = Replay(node=node, store=opened.store, disk=disk, packer=self.packer)
+        self.replay = CatchUpThrottle(node=node, store=opened.store, disk=disk, packer=self.packer)
         node.intake.must_wait = self.replay.must_wait
-        self.capacity = Capacity(node=node, room=consensus.room, disk=disk, purger=self.purger)
+        self.capacity = StorageCapacity(
+            node=node, room=consensus.room, disk=disk, purger=self.purger
+        )
         self.noter = SpanSummaryBuilder(
             opened.relays.channels,
             database=opened.database,
             log=opened.store,
             may_write=lambda: not consensus.room.reason,
         )
-        self.replica_memory = ReplicaMemory(
+        self.replica_memory = KnownReplicasFile(
             opened.directory, cluster_id=identity.cluster_id, runner=runner
         )
-        self.measures = Measures(
+        self.measures = MachineResourceSampler(
             directory=opened.directory.path,
             reserve_bytes=config.reserve_data_size,
             replicas_seconds=config.retain.replicas_for,
@@ -93,7 +99,9 @@ class Retention:
             listeners=channels.listeners_by_number,
             connected=view.connected_members,
             has_fault=lambda: (
-                self.capacity.is_stuck() or opened.store.damages.persist() or node.lag.now().is_long
+                self.capacity.is_applying_blocked()
+                or opened.store.damages.has_unrepairable_damage()
+                or node.lag.now().is_known_to_be_behind
             ),
         )
         transport.register(RETENTION_METHOD, self.purger.handle_call)
@@ -102,22 +110,22 @@ class Retention:
 
 
 def _build_archiving(
-    opened: OpenedNode, consensus: Consensus, channels: ChannelView
-) -> "Archiving | None":
+    opened: OpenedNode, consensus: ConsensusComponents, channels: AllChannelsView
+) -> "ArchiveComponents | None":
     section = opened.options.config.archive
     if opened.archive is None or section is None:
         return None
-    from kingbus.archive.reads import CALL_METHOD
-    from kingbus.daemon.startup.archive import Archiving
+    from kingbus.archive.reads import ARCHIVE_READS_RPC_METHOD
+    from kingbus.daemon.startup.archive import ArchiveComponents
 
-    archiving = Archiving(
+    archiving = ArchiveComponents(
         opened.archive,
         section,
         relay=opened.relays.default,
         view=consensus.view,
         transport=consensus.transport,
-        quiet_at=channels.default_source_quiet_at,
+        quiet_at=channels.default_source_last_idle_at,
         dumped=channels.default_channel_files_in_use,
     )
-    consensus.transport.register(CALL_METHOD, archiving.reads.handle_call)
+    consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.handle_call)
     return archiving

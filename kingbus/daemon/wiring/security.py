@@ -3,35 +3,35 @@
 from collections.abc import Callable
 from functools import partial
 
-from kingbus.admin.keys.announcements import KeyAnnouncements
+from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import Operations
-from kingbus.daemon.channel_view import ChannelView
+from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.admin_tls import LOOPBACK_HOSTS, AdminTls
 from kingbus.daemon.tls.certificates import (
-    AuthorityNote,
+    AuthorityFileWriter,
+    CertificateProvider,
     Certificates,
-    CertificateUse,
     SourceCertificates,
 )
 from kingbus.daemon.tls.cluster_authority import ClusterAuthority
 from kingbus.daemon.tls.listener_tls import ListenerTls
 from kingbus.daemon.tls.peer_tls import PeerTls
-from kingbus.daemon.tls.peer_trust import PeerTrust
-from kingbus.daemon.wiring.consensus import Consensus
+from kingbus.daemon.tls.peer_trust import PeerCertificateRule
+from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.net.sockets import bound_address
 from kingbus.node.dial_back import check_replacement_address
 from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import AUTHORITY_FILE, KEY_FILE, PEER_TLS_FILE
-from kingbus.threads import Threads
+from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, KEY_FILE, PEER_TLS_FILE
+from kingbus.threads import BlockingCallRunner
 
 
-class Security:
+class SecurityComponents:
     """Builds the objects that hold the cluster key and the TLS certificates.
     `NodeProcess.load_keys` loads their contents later.
     """
@@ -39,16 +39,16 @@ class Security:
     def __init__(
         self,
         opened: OpenedNode,
-        runner: Threads,
+        runner: BlockingCallRunner,
         *,
         sockets: Sockets,
-        consensus: Consensus,
-        channels: ChannelView,
+        consensus: ConsensusComponents,
+        channels: AllChannelsView,
         operations: Callable[[], Operations],
     ) -> None:
         options, path = opened.options, opened.directory.path
         node, transport, view = consensus.node, consensus.transport, consensus.view
-        announcements = KeyAnnouncements(node=consensus.node, relays=opened.relays)
+        announcements = KeyAndCertificateAnnouncer(node=consensus.node, relays=opened.relays)
         self.keys = KeyDistribution(
             path=path / KEY_FILE,
             configured=options.config.cluster_key_file,
@@ -69,7 +69,7 @@ class Security:
             reseal_passwords=channels.reseal_passwords,
         )
         self.authority = ClusterAuthority(self.keys, opened.relays, operations)
-        self.peer_trust = PeerTrust(
+        self.peer_trust = PeerCertificateRule(
             view,
             assumed=opened.first_key is not None,
             is_standalone=options.standalone,
@@ -88,24 +88,24 @@ class Security:
             node=node,
             keys=self.keys,
             state=view.state,
-            lowest_version=view.lowest_version,
+            lowest_version=view.common_log_version,
             announce=announcements.announce_certificate,
             listeners=self.listener_tls,
             runner=runner,
         )
         self.source_tls = SourceCertificates(channels.source_tls_options, runner)
         self.admin_tls = _build_admin_tls(opened, runner, sockets, self.authority)
-        uses: list[CertificateUse] = [self.listener_tls, self.source_tls, consensus.peer_tls]
+        uses: list[CertificateProvider] = [self.listener_tls, self.source_tls, consensus.peer_tls]
         if self.admin_tls is not None:
             uses.append(self.admin_tls)
-        uses.append(AuthorityNote(path / AUTHORITY_FILE, self.authority, runner))
+        uses.append(AuthorityFileWriter(path / CERTIFICATE_AUTHORITY_FILE, self.authority, runner))
         self.certificates = Certificates(uses, replicas=channels.replica_certificates)
 
 
 def _build_admin_tls(
-    opened: OpenedNode, runner: Threads, sockets: Sockets, authority: ClusterAuthority
+    opened: OpenedNode, runner: BlockingCallRunner, sockets: Sockets, authority: ClusterAuthority
 ) -> AdminTls | None:
-    config, identity = opened.options.config, opened.prepared.identity
+    config, identity = opened.options.config, opened.bootstrap_result.identity
     if not config.admin_url.is_secure:
         return None
     bound = bound_address(sockets.admin)
@@ -120,6 +120,6 @@ def _build_admin_tls(
     )
 
 
-async def _record_peer_tls_required(directory: DataDirectory, runner: Threads) -> None:
+async def _record_peer_tls_required(directory: DataDirectory, runner: BlockingCallRunner) -> None:
     if not (directory.path / PEER_TLS_FILE).exists():
         await runner(directory.write_file, PEER_TLS_FILE, b"required\n")

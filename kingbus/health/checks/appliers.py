@@ -7,13 +7,13 @@ The replica's status is needed because the relay knows only what it has sent.
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from kingbus.health.checks.finding import Finding, finding
-from kingbus.health.report import Report
+from kingbus.health.checks.finding import Finding, build_finding
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
 
 
-class Channel(Protocol):
+class ReplicaStatusRow(Protocol):
     """The fields of one row of a replica's SHOW REPLICA STATUS that the health checks in this
     module read.
     """
@@ -32,7 +32,9 @@ class Channel(Protocol):
     def delay(self) -> int: ...
 
 
-def select_channels_from_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
+def select_channels_from_relay(
+    rows: Sequence[ReplicaStatusRow], report: ClusterHealthReport
+) -> list[ReplicaStatusRow]:
     """Select the rows of a replica's status whose source is this relay. Return all rows if none
     matches.
     """
@@ -43,14 +45,14 @@ def select_channels_from_relay(rows: Sequence[Channel], report: Report) -> list[
     return found or list(rows)
 
 
-def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
+def check_replica_appliers(name: str, rows: Sequence[ReplicaStatusRow]) -> Iterator[Finding]:
     """Report a replica that does not apply the transactions that it receives, or applies them
     late.
     """
     for row in rows:
         error, behind = str(row.apply_error), row.seconds_behind - row.delay
         if not row.applies:
-            yield finding(
+            yield build_finding(
                 "replica-not-applying",
                 name,
                 "the replica receives transactions but does not apply them",
@@ -61,7 +63,7 @@ def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
                 else "",
             )
         elif behind > LAG_WARNING_SECONDS:
-            yield finding(
+            yield build_finding(
                 "replica-applies-late",
                 name,
                 f"the replica is {format_duration_rounded_down(behind)} behind in applying "

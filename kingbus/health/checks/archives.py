@@ -5,12 +5,12 @@ This module does no I/O.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.health.checks.finding import Finding, finding
+from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import member_problems
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.summary import format_duration_rounded_down
 from kingbus.inputs.units import parse_time
-from kingbus.texts import counted
+from kingbus.texts import format_count_with_noun
 
 ARCHIVE_SUBJECT_NAME: Final = "archive"
 ARCHIVE_LAG_WARNING_SECONDS: Final = 600
@@ -19,24 +19,24 @@ the source's current binlog file is uploaded every 30 s.
 """
 
 
-def contents(report: Report) -> Iterator[Finding]:
+def check_archive_contents(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report files that are missing from the archive or damaged."""
     archive = report["archive"]
     if archive is None:
         return
     if archive["damaged"]:
         problem = f"archived files are damaged: {', '.join(archive['damaged'])}"
-        yield finding("archive-damaged", ARCHIVE_SUBJECT_NAME, problem)
+        yield build_finding("archive-damaged", ARCHIVE_SUBJECT_NAME, problem)
     if (missing := archive["files_missing"]) and not archive.get("backup_after_gap"):
-        files = counted(missing, "file")
-        yield finding(
+        files = format_count_with_noun(missing, "file")
+        yield build_finding(
             "archive-gap",
             ARCHIVE_SUBJECT_NAME,
             f"the binlog archive lacks {files}, and serves nothing before that gap",
         )
 
 
-def check_archive_lag(report: Report) -> Iterator[Finding]:
+def check_archive_lag(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report a binlog archive whose newest data is older than `ARCHIVE_LAG_WARNING_SECONDS`, unless
     a stopped receiver or a reported upload error already explains the delay.
     """
@@ -50,7 +50,7 @@ def check_archive_lag(report: Report) -> Iterator[Finding]:
         return
     late = report["now"] - parse_time(archive["recoverable_until"])
     if late > ARCHIVE_LAG_WARNING_SECONDS:
-        yield finding(
+        yield build_finding(
             "archive-behind",
             ARCHIVE_SUBJECT_NAME,
             f"the binlog archive ends {format_duration_rounded_down(late)} ago: later data would "

@@ -10,10 +10,10 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.checks.finding import Consequence, Finding
+from kingbus.health.checks.finding import CauseLink, Finding
 from kingbus.health.quorum import Quorum
 from kingbus.health.released_texts import get_receiver_error_code
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import COMMITS_WAIT_TEXT
 from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
 from kingbus.health.table import LIST_INSTANCES_COMMAND
@@ -34,7 +34,7 @@ the consequence that is shown after the cause.
 """
 
 
-def link_to_causes(report: Report, findings: Sequence[Finding]) -> list[Finding]:
+def link_to_causes(report: ClusterHealthReport, findings: Sequence[Finding]) -> list[Finding]:
     """Return the findings, with `follows` set on each finding that is the consequence of
     another.
     """
@@ -43,10 +43,10 @@ def link_to_causes(report: Report, findings: Sequence[Finding]) -> list[Finding]
         suffix = f" of channel {channel}" if channel else ""
         links += _find_effects_of_source_faults(source, suffix, findings)
         links += _find_effects_of_server_faults(report, channel, source, findings)
-    follows: dict[Finding, Consequence] = {}
+    follows: dict[Finding, CauseLink] = {}
     for consequence, cause, effect in links:
         if consequence is not None and cause is not None:
-            follows.setdefault(consequence, Consequence(cause.code, cause.subject, effect))
+            follows.setdefault(consequence, CauseLink(cause.code, cause.subject, effect))
     return [replace(each, follows=follows.get(each)) for each in findings]
 
 
@@ -59,7 +59,7 @@ def _find_finding(findings: Sequence[Finding], subject: str, *codes: str) -> Fin
 
 
 def _find_effects_of_lost_leader(
-    report: Report, findings: Sequence[Finding]
+    report: ClusterHealthReport, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
     """While the cluster has no leader, yield links from the resulting problems to that cause:
     commits that wait at the source, and down members if the majority is lost.
@@ -128,7 +128,7 @@ def _find_effects_of_source_faults(
 
 
 def _find_effects_of_server_faults(
-    report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
+    report: ClusterHealthReport, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
     """Link problems that describe the same fault of a database server, such as the server being
     down and its replica connection being absent.
@@ -142,6 +142,6 @@ def _find_effects_of_server_faults(
         yield _find_finding(findings, name, "not-rejoined"), kept, ""
         if row["identity"] in away:
             missed = _find_finding(
-                findings, f"replica {names.of(away[row['identity']])}", "replica-away"
+                findings, f"replica {names.name_of_replica(away[row['identity']])}", "replica-away"
             )
             yield missed, _find_finding(findings, name, "instance-down", "instance-replaced"), ""

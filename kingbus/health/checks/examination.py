@@ -16,43 +16,43 @@ from kingbus.health.checks import (
     warnings,
 )
 from kingbus.health.checks.finding import Finding
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 
-HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[Report], Iterable[Finding]], ...]] = (
+HEALTH_CHECK_FUNCTIONS: Final[tuple[Callable[[ClusterHealthReport], Iterable[Finding]], ...]] = (
     members.check_majority,
-    members.absent,
-    sources.waiting,
-    sources.servers,
+    members.check_absent_members,
+    sources.check_waiting_commits,
+    sources.check_database_servers,
     sources.check_receivers,
     sources.check_source_retention,
     failed_requests.check_unreported_sources,
-    failed_requests.failed_requests,
-    replicas.refused,
-    replicas.lost,
-    replicas.away,
+    failed_requests.check_failed_api_requests,
+    replicas.check_refused_replicas,
+    replicas.check_cut_off_replicas,
+    replicas.check_disconnected_replicas,
     warnings.check_member_problems,
-    archives.contents,
+    archives.check_archive_contents,
     archives.check_archive_lag,
     members.check_redundancy,
-    members.behind,
-    members.listeners,
-    replicas.slow,
+    members.check_lagging_members,
+    members.check_stopped_listeners,
+    replicas.check_lagging_replicas,
     sources.check_running_sources,
-    sources.clocks,
+    sources.check_source_clocks,
     machines.check_disk_space,
-    machines.reach,
+    machines.check_retention_time,
     machines.check_disk_latency,
     machines.open_files,
-    members.versions,
+    members.check_mixed_versions,
 )
 
 
 _SEVERITIES_WORST_FIRST: Final = ("down", "degraded", "warning")
 
 
-def find_problems(report: Report, now: float) -> list[Finding]:
+def find_problems(report: ClusterHealthReport, now: float) -> list[Finding]:
     """Run all checks and return the findings, the worst first. `now` is a Unix time."""
-    dated: Report = {**report, "now": now}
+    dated: ClusterHealthReport = {**report, "now": now}
     found = causes.link_to_causes(
         dated, [finding for check in HEALTH_CHECK_FUNCTIONS for finding in check(dated)]
     )

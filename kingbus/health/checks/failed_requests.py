@@ -4,9 +4,9 @@ module does no I/O.
 
 from collections.abc import Iterator
 
-from kingbus.health.checks.finding import Finding, finding
+from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.quorum import Quorum
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 
 
 def build_node_silent_finding(admin: str, reason: str) -> Finding:
@@ -14,10 +14,10 @@ def build_node_silent_finding(admin: str, reason: str) -> Finding:
     problem can be reported then, because nothing is known about the cluster.
     """
     problem = "it does not answer, so the state of the cluster is unknown"
-    return finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
+    return build_finding("node-silent", f"node {admin}", problem, cause=reason, text=reason)
 
 
-def check_unreported_sources(report: Report) -> Iterator[Finding]:
+def check_unreported_sources(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report each source server whose replication status could not be fetched from the leader. A
     request that was denied for lack of permission is not reported.
     """
@@ -26,19 +26,19 @@ def check_unreported_sources(report: Report) -> Iterator[Finding]:
         return
     for channel, source in {"": report["source"], **report["named_sources"]}.items():
         if source.get("status") is None and not source.get("forbidden"):
-            yield finding(
+            yield build_finding(
                 "source-unknown",
                 f"source of channel {channel}" if channel else "source",
                 "the source's replication state is unknown",
                 cause=source["error"],
                 headline=f"source unknown: {source['error']}",
-            ).of_channel(channel)
+            ).with_channel_name(channel)
 
 
-def failed_requests(report: Report) -> Iterator[Finding]:
+def check_failed_api_requests(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report each failed API request other than those for a source's status."""
     for path, error in report["failed"].items():
-        yield finding(
+        yield build_finding(
             "request-failed",
             report["node"]["name"],
             f"the admin API request GET {path} failed, so other faults may be hidden",

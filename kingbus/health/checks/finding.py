@@ -10,9 +10,9 @@ from functools import reduce
 from typing import Final, NamedTuple, get_args
 
 from kingbus.api_types import MeasuresData, ProblemData
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.problems import OTHER, Severity
+from kingbus.problems import GENERIC_WARNING_CODE, Severity
 from kingbus.texts import add_channel_option
 
 # The levels OK, WARNING and BROKEN appear in `kingbus doctor --json` and decide that command's exit
@@ -38,14 +38,14 @@ suggests one of them, options such as `--admin` are not appended.
 """
 
 
-class Consequence(NamedTuple):
+class CauseLink(NamedTuple):
     """A link from a health problem to the problem that causes it. `code` and `subject` identify the
     causing problem.
     """
 
     code: str
     subject: str
-    effect: str
+    effect_text: str
     """The description of the resulting problem, which `kingbus status` prints after the cause.
     Empty if the result is obvious.
     """
@@ -57,7 +57,7 @@ class Finding:
 
     code: str
     severity: Severity
-    is_broken: bool
+    breaks_functionality: bool
     subject: str
     problem: str
     """The description of what is wrong, worded to follow the name of the affected node or
@@ -76,7 +76,7 @@ class Finding:
     """The short description of this problem for the first line of `kingbus status`. If it is empty,
     that line uses `text`.
     """
-    leaves_no_spare: bool = False
+    leaves_no_fault_tolerance: bool = False
     """Whether this problem leaves the cluster without fault tolerance, so that the status line
     warns that one more failure stops it.
     """
@@ -84,7 +84,7 @@ class Finding:
     """The predicate used when several replicas with this problem are reported in one line, such as
     "are cut off" in "3 replicas are cut off".
     """
-    follows: Consequence | None = None
+    follows: CauseLink | None = None
     """The link to the other health problem that causes this problem, or None. The module `causes`
     sets this field.
     """
@@ -94,16 +94,16 @@ class Finding:
         """This problem's level in the output of `kingbus doctor --json`: BROKEN if something has
         stopped working, and otherwise WARNING.
         """
-        return BROKEN if self.is_broken else WARNING
+        return BROKEN if self.breaks_functionality else WARNING
 
-    def as_problem(self) -> dict[str, str]:
+    def to_json_problem(self) -> dict[str, str]:
         """Convert the finding to an entry of the JSON list `problems`, whose keys are a released
         interface.
         """
         keys = ("code", "severity", "subject", "text", "action")
         return {key: getattr(self, key) for key in keys}
 
-    def of_channel(self, channel: str) -> "Finding":
+    def with_channel_name(self, channel: str) -> "Finding":
         """Return a copy of this problem for a named replication channel: its suggested commands get
         `--channel`, and its headline names the channel.
         """
@@ -153,7 +153,7 @@ class Finding:
         )
 
 
-def finding(
+def build_finding(
     code: str, subject: str, problem: str, *, is_mild: bool = False, **texts: str
 ) -> Finding:
     """Build a health problem with the given `code` for the node or server `subject`.
@@ -162,13 +162,13 @@ def finding(
     from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
     """
     kind = PROBLEM_KINDS_BY_CODE[code]
-    assert kind.mild_if or not is_mild, f"the table does not say when {code} is mild"
+    assert kind.only_warning_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
     advice = texts.get("advice") or ("" if texts.get("action") else kind.advice)
     return Finding(
         code=code,
         severity="warning" if is_mild else kind.severity,
-        is_broken=kind.is_broken and not is_mild,
+        breaks_functionality=kind.breaks_functionality and not is_mild,
         subject=subject,
         problem=problem,
         text=texts.get("text") or f"{subject}: {problem}",
@@ -191,10 +191,14 @@ def finding_from_member(
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
     if code not in PROBLEM_KINDS_BY_CODE:
-        unknown = finding(OTHER, subject, problem["text"], is_mild=False, **texts)
+        unknown = build_finding(
+            GENERIC_WARNING_CODE, subject, problem["text"], is_mild=False, **texts
+        )
         return replace(unknown, code=code, severity=severity)
-    is_mild = bool(PROBLEM_KINDS_BY_CODE[code].mild_if) and (is_mild or severity == "warning")
-    return finding(code, subject, problem["text"], is_mild=is_mild, **texts)
+    is_mild = bool(PROBLEM_KINDS_BY_CODE[code].only_warning_if) and (
+        is_mild or severity == "warning"
+    )
+    return build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
 
 
 def group_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -224,7 +228,7 @@ def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
     the cause, and takes the code and severity of the more severe problem.
     """
     assert consequence.follows is not None
-    effect = consequence.follows.effect and f"; {consequence.follows.effect}"
+    effect = consequence.follows.effect_text and f"; {consequence.follows.effect_text}"
     worse, advice = sort_by_severity([cause, consequence])[0], cause.advice
     # If the consequence is an outage, such as blocked commits, append its advice too. That advice
     # names an emergency workaround, or warns against a harmful one.
@@ -235,7 +239,7 @@ def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
         cause,
         code=worse.code,
         severity=worse.severity,
-        is_broken=cause.is_broken or consequence.is_broken,
+        breaks_functionality=cause.breaks_functionality or consequence.breaks_functionality,
         problem=cause.problem + effect,
         text=cause.text + effect,
         advice=advice,
@@ -258,9 +262,9 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
         subject = ", ".join(dict.fromkeys(found.subject for found in some))
         headline = "; ".join(dict.fromkeys(found.headline for found in some if found.headline))
         text = f"{subject}: {first.problem}"
-        no_spare = any(found.leaves_no_spare for found in some)
+        no_spare = any(found.leaves_no_fault_tolerance for found in some)
         return replace(
-            first, subject=subject, text=text, headline=headline, leaves_no_spare=no_spare
+            first, subject=subject, text=text, headline=headline, leaves_no_fault_tolerance=no_spare
         )
     names = ", ".join(found.subject.removeprefix("replica ") for found in some[:LISTED_NAMES_MAX])
     if len(some) > LISTED_NAMES_MAX:
@@ -280,7 +284,7 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
     )
 
 
-def iter_member_measurements(report: Report) -> Iterator[tuple[str, MeasuresData]]:
+def iter_member_measurements(report: ClusterHealthReport) -> Iterator[tuple[str, MeasuresData]]:
     """Yield each member's name with its measurements. Members of earlier versions report no
     measurements.
     """
@@ -295,7 +299,9 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
     something has stopped working come first, and the order is otherwise unchanged.
     """
     order = get_args(Severity)
-    return sorted(findings, key=lambda found: (-order.index(found.severity), not found.is_broken))
+    return sorted(
+        findings, key=lambda found: (-order.index(found.severity), not found.breaks_functionality)
+    )
 
 
 def worst_finding_level(findings: Iterable[Finding]) -> str:

@@ -5,8 +5,8 @@ files. This module does no I/O.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.health.checks.finding import Finding, finding, iter_member_measurements
-from kingbus.health.report import Report
+from kingbus.health.checks.finding import Finding, build_finding, iter_member_measurements
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.inputs.units import format_size
@@ -21,7 +21,7 @@ OPEN_FILES_WARNING_RATIO: Final = 0.75
 """The share of the open-file limit at which a member's ports begin to refuse connections."""
 
 
-def _smallest_reserve_data_size(report: Report) -> tuple[int, str]:
+def _smallest_reserve_data_size(report: ClusterHealthReport) -> tuple[int, str]:
     """Return the smallest `reserve-data-size` of any member in bytes, and a phrase for messages
     that names that size and its members.
 
@@ -36,7 +36,7 @@ def _smallest_reserve_data_size(report: Report) -> tuple[int, str]:
     return smallest, f"the smallest reserve-data-size is {format_size(smallest)} (on {whose})"
 
 
-def check_disk_space(report: Report) -> Iterator[Finding]:
+def check_disk_space(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report disks that will be full before the log reaches `reserve-data-size`, and so before old
     files are purged.
     """
@@ -44,7 +44,7 @@ def check_disk_space(report: Report) -> Iterator[Finding]:
     for name, measures in iter_member_measurements(report):
         free = measures["free_bytes"]
         if free is not None and measures["held_bytes"] + free < reserve:
-            yield finding(
+            yield build_finding(
                 "disk-small",
                 name,
                 f"its disk has {format_size(free)} free, so the member will run out of space "
@@ -54,7 +54,7 @@ def check_disk_space(report: Report) -> Iterator[Finding]:
             )
 
 
-def reach(report: Report) -> Iterator[Finding]:
+def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report a `reserve-data-size` that holds less history than the time for which replicas may be
     disconnected.
 
@@ -85,7 +85,7 @@ def reach(report: Report) -> Iterator[Finding]:
     )
     reserve, described = _smallest_reserve_data_size(report)
     enough = format_size(reserve * RESERVE_SIZE_SAFETY_FACTOR * needed / max(available, 1))
-    yield finding(
+    yield build_finding(
         "reserve-short",
         "cluster",
         f"a replica that is disconnected for longer than {lasts} is cut off, because the binlog "
@@ -98,12 +98,12 @@ def reach(report: Report) -> Iterator[Finding]:
     )
 
 
-def check_disk_latency(report: Report) -> Iterator[Finding]:
+def check_disk_latency(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members whose disks sync slowly."""
     for name, measures in iter_member_measurements(report):
         seconds = measures["write_seconds"]
         if seconds is not None and seconds > SLOW_WRITE_SECONDS:
-            yield finding(
+            yield build_finding(
                 "disk-slow",
                 name,
                 "the member's disk is slow: one in a hundred writes to its log takes about "
@@ -111,14 +111,14 @@ def check_disk_latency(report: Report) -> Iterator[Finding]:
             )
 
 
-def open_files(report: Report) -> Iterator[Finding]:
+def open_files(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that are near their limit of open files, and so are about to refuse
     connections.
     """
     for name, measures in iter_member_measurements(report):
         count, most = measures["open_files"], measures["open_files_max"]
         if count is not None and count >= OPEN_FILES_WARNING_RATIO * most:
-            yield finding(
+            yield build_finding(
                 "open-files",
                 name,
                 f"the member has {count} of at most {most} files open, and will soon refuse "

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from kingbus.health.checks.finding import Finding, finding
+from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import member_rows
 from kingbus.health.summary import (
     describe_copy_progress,
@@ -32,14 +32,14 @@ _WILDCARD_BIND_ADDRESSES: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
 _REPAIR_NETWORK_ADVICE: Final = "repair the network between the members' peer-urls"
 
 
-def _members_with_leader(report: Report) -> list[str]:
+def _members_with_leader(report: ClusterHealthReport) -> list[str]:
     """List the members that have a leader although this node has none and cannot reach them."""
     if Quorum(report["cluster"]).has_leader:
         return []
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
 
 
-def check_majority(report: Report) -> Iterator[Finding]:
+def check_majority(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report a cluster without a leader or without a majority of voters, or a node that is cut off
     from the others.
     """
@@ -48,7 +48,7 @@ def check_majority(report: Report) -> Iterator[Finding]:
         return
     if others := _members_with_leader(report):
         own = report["node"]["name"]
-        yield finding(
+        yield build_finding(
             "node-cut-off",
             own,
             "this node cannot reach the other members, which have a leader",
@@ -59,7 +59,7 @@ def check_majority(report: Report) -> Iterator[Finding]:
         return
     problem = f"nothing new is stored: {quorum}"
     if quorum.has_majority:
-        yield finding("no-leader", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum))
+        yield build_finding("no-leader", CLUSTER_SUBJECT_NAME, problem, headline=str(quorum))
         return
     lost = [name for name in quorum.lost if name in quorum.voters]
     running = [name for name in lost if ports.get(name) in _RUNNING_NODE_PORT_STATES]
@@ -78,7 +78,7 @@ def check_majority(report: Report) -> Iterator[Finding]:
     else:
         action = f"check whether {', '.join(stopped)} run, and the network to them"
         advice = f"{action}. If they are lost for good, see 'A lost majority' in the manual"
-    yield finding(
+    yield build_finding(
         "no-majority",
         CLUSTER_SUBJECT_NAME,
         problem,
@@ -89,7 +89,7 @@ def check_majority(report: Report) -> Iterator[Finding]:
     )
 
 
-def absent(report: Report) -> Iterator[Finding]:
+def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that are down, or that run but do not answer."""
     if _members_with_leader(report):
         # Do not blame the other nodes, because they have a leader and only this node is
@@ -107,7 +107,7 @@ def absent(report: Report) -> Iterator[Finding]:
         texts = {
             "cause": reason,
             "text": f"{name}: does not answer: {reason}" if reason else "",
-            "headline": quorum.headline if member["state"] == "down" else no_answer,
+            "headline": quorum.member_count_text if member["state"] == "down" else no_answer,
         }
         if member["state"] != "down":
             problem, code = "it is connected but does not answer", "member-silent"
@@ -121,8 +121,8 @@ def absent(report: Report) -> Iterator[Finding]:
             problem, code = f"it is down{since}", "member-down"
             texts["text"] = f"{name}: it is down: {reason}" if reason else ""
             texts |= _advice_for_down_member(member, is_stopped=port == "closed", quorum=quorum)
-        found = finding(code, name, problem, is_mild=False, **texts)
-        yield replace(found, leaves_no_spare=quorum.has_no_spare)
+        found = build_finding(code, name, problem, is_mild=False, **texts)
+        yield replace(found, leaves_no_fault_tolerance=quorum.has_no_spare)
 
 
 def _advice_for_down_member(
@@ -148,7 +148,7 @@ def _advice_for_down_member(
     return {"action": action, "advice": advice}
 
 
-def check_redundancy(report: Report) -> Iterator[Finding]:
+def check_redundancy(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report a cluster that tolerates no failure, because it has only two voters or was recovered
     from a single member.
     """
@@ -161,14 +161,14 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
         "" if action else ADD_VOTERS_ADVICE.format(via=_admin_url(report, report["node"]["name"]))
     )
     for name, each in recovered:
-        yield finding(
+        yield build_finding(
             "no-redundancy", name, each["text"], is_mild=False, action=action, advice=advice
         )
     if recovered:
         return
     had_more = status is not None and bool(status.get("removed_members"))
     problem = "only two voters are left" if had_more else "it has only two voters"
-    found = finding(
+    found = build_finding(
         "no-redundancy",
         CLUSTER_SUBJECT_NAME,
         problem,
@@ -178,10 +178,10 @@ def check_redundancy(report: Report) -> Iterator[Finding]:
         action=action,
         advice=advice,
     )
-    yield replace(found, leaves_no_spare=True)
+    yield replace(found, leaves_no_fault_tolerance=True)
 
 
-def _advice_to_promote_learner(report: Report, quorum: Quorum) -> str:
+def _advice_to_promote_learner(report: ClusterHealthReport, quorum: Quorum) -> str:
     """Return the advice for turning one of the learners into a voter, or "" if no learner can
     become a voter.
     """
@@ -203,7 +203,7 @@ def _advice_to_promote_learner(report: Report, quorum: Quorum) -> str:
     return ""
 
 
-def behind(report: Report) -> Iterator[Finding]:
+def check_lagging_members(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that lag behind the leader by too many bytes or for too long."""
     status, quorum = report["cluster_status"], Quorum(report["cluster"])
     # Include the queried node itself: while it copies a peer's files, it may not know yet that it
@@ -213,7 +213,7 @@ def behind(report: Report) -> Iterator[Finding]:
     current = [name for name in quorum.voters if name not in late and name not in quorum.lost]
     for name, problem in late.items():
         stalls = name in quorum.voters and len(current) <= quorum.needed
-        yield finding(
+        yield build_finding(
             "member-behind",
             name,
             f"it is {problem}",
@@ -237,7 +237,7 @@ def _describe_lag(member: Mapping[str, Any]) -> str:
     return f"{amount}{format_duration_rounded_down(seconds)} behind the leader"
 
 
-def listeners(report: Report) -> Iterator[Finding]:
+def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that do not listen for replicas, if other members do or if absent replicas
     have no member to return to.
     """
@@ -257,7 +257,7 @@ def listeners(report: Report) -> Iterator[Finding]:
                 report, member["name"], taken
             )
             user = member.get("listener_user") or next(iter(users), "USER")
-            yield finding(
+            yield build_finding(
                 "listener-stopped",
                 member["name"],
                 "the member's listener is not running, so no replica can attach to it",
@@ -270,7 +270,7 @@ def listeners(report: Report) -> Iterator[Finding]:
             )
 
 
-def _suggest_listener(report: Report, name: str, taken: Sequence[str]) -> str:
+def _suggest_listener(report: ClusterHealthReport, name: str, taken: Sequence[str]) -> str:
     """Suggest a listener address for a member that follows the pattern of the other members. Return
     "" if they have no common pattern.
     """
@@ -291,13 +291,13 @@ def _suggest_listener(report: Report, name: str, taken: Sequence[str]) -> str:
     return taken[0] if all(each.host in _WILDCARD_BIND_ADDRESSES for each in others) else ""
 
 
-def _admin_url(report: Report, name: str) -> str:
+def _admin_url(report: ClusterHealthReport, name: str) -> str:
     """Return a member's admin URL quoted for a shell, or the placeholder "URL" if it is unknown."""
     urls = next((each["adminURLs"] for each in report["cluster"] if each["name"] == name), None)
     return quote_shell_word(urls[0]) if urls else "URL"
 
 
-def versions(report: Report) -> Iterator[Finding]:
+def check_mixed_versions(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that run different versions of kingbus."""
     running: dict[str, list[str]] = {}
     for member in report["cluster"]:
@@ -305,7 +305,7 @@ def versions(report: Report) -> Iterator[Finding]:
             running.setdefault(version, []).append(member["name"])
     if len(running) > 1:
         listed = "; ".join(f"{', '.join(names)}: {each}" for each, names in sorted(running.items()))
-        yield finding(
+        yield build_finding(
             "versions-differ",
             CLUSTER_SUBJECT_NAME,
             f"the members run different versions ({listed})",

@@ -9,9 +9,9 @@ from typing import Final
 
 from kingbus.api_types import SeenReplicaData
 from kingbus.health import replica_states
-from kingbus.health.checks.finding import Finding, finding
+from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import member_problems
-from kingbus.health.report import Report, attached_replicas
+from kingbus.health.report import ClusterHealthReport, attached_replicas
 from kingbus.health.status_rows import member_rows, receiver_status_by_channel, replica_names
 from kingbus.health.summary import (
     CUT_OFF_WARNING_SECONDS,
@@ -23,22 +23,22 @@ from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.mysql.versions import MANAGED_SOURCE_LIST_VERSION, parse_server_version
 from kingbus.texts import (
     add_channel_option,
+    format_instance_add_command,
+    format_instance_seed_command,
     format_shell_arguments,
-    instance_add_command,
-    instance_seed_command,
 )
 
 _CAUSE_AND_ADVICE_BY_REFUSAL: Final = {
     "purged": (
         "it needs transactions that are purged",
-        f"rebuild it: `{instance_seed_command()}`",
+        f"rebuild it: `{format_instance_seed_command()}`",
     ),
     "ahead": (
         "it has transactions that the relay lacks",
         (
             "compare its gtid_executed with that of the source. If the relay only lacked them "
             "briefly: `START REPLICA`; if the source has lost them, rebuild the replica: "
-            f"`{instance_seed_command()}`"
+            f"`{format_instance_seed_command()}`"
         ),
     ),
 }
@@ -50,7 +50,7 @@ _DEFAULT_REFUSAL_TEXTS: Final = (
 _CUT_OFF_SOON_TEXT: Final = "will be cut off within the hour"
 
 
-def refused(report: Report) -> Iterator[Finding]:
+def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report replicas that the relay refused with error 1236, after which they do not reconnect."""
     status, names = report["cluster_status"], replica_names(report)
     found = [each for each in status["away"] if each.get("refusal")] if status else []
@@ -59,11 +59,11 @@ def refused(report: Report) -> Iterator[Finding]:
         cause, advice = _CAUSE_AND_ADVICE_BY_REFUSAL.get(
             replica["refusal"] or "", _DEFAULT_REFUSAL_TEXTS
         )
-        name = f"replica {names.of(replica)}"
+        name = f"replica {names.name_of_replica(replica)}"
         state = _absent_replica_state(report, replica)
         who = f"{name} is" if counts[state] == 1 else f"{counts[state]} replicas are"
         how = f"{state} with error 1236"
-        yield finding(
+        yield build_finding(
             replica_states.PROBLEM_CODE_BY_REPLICA_STATE[state],
             name,
             f"the replica is {how}, and has stopped replicating at {replica['last_seen']}",
@@ -76,14 +76,14 @@ def refused(report: Report) -> Iterator[Finding]:
         )
 
 
-def lost(report: Report) -> Iterator[Finding]:
+def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report absent replicas whose last binlog file has been purged and is not in the archive."""
     names = replica_names(report)
     for replica in _absent_replicas(report):
         if _absent_replica_state(report, replica) == "cut off":
-            yield finding(
+            yield build_finding(
                 "replica-cut-off",
-                f"replica {names.of(replica)}",
+                f"replica {names.name_of_replica(replica)}",
                 "it is cut off: the file that it was reading is purged from the relay, so the "
                 "replica cannot resume",
                 plural="are cut off",
@@ -94,11 +94,11 @@ def lost(report: Report) -> Iterator[Finding]:
                 action=PROBLEM_KINDS_BY_CODE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, the "
                 "replica lacks purged transactions. Then rebuild it: "
-                f"`{instance_seed_command()}`. " + _forget_advice(replica),
+                f"`{format_instance_seed_command()}`. " + _forget_advice(replica),
             )
 
 
-def away(report: Report) -> Iterator[Finding]:
+def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report disconnected replicas that could still resume replication. This is only a warning
     unless most replicas are disconnected.
     """
@@ -110,13 +110,13 @@ def away(report: Report) -> Iterator[Finding]:
     for replica in _absent_replicas(report):
         if _absent_replica_state(report, replica) == "cut off":
             continue
-        name, left = f"replica {names.of(replica)}", replica["seconds_until_cut_off"]
+        name, left = f"replica {names.name_of_replica(replica)}", replica["seconds_until_cut_off"]
         is_urgent = (
             left is not None and left < CUT_OFF_WARNING_SECONDS and not replica["is_cut_off"]
         )
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
-        found = finding(
+        found = build_finding(
             code,
             name,
             f"it is away{soon}",
@@ -132,7 +132,7 @@ def away(report: Report) -> Iterator[Finding]:
 
 
 def _add_advice_to_move_replica(
-    found: Finding, report: Report, replica: SeenReplicaData
+    found: Finding, report: ClusterHealthReport, replica: SeenReplicaData
 ) -> Finding:
     """Add advice on moving a replica that may know only the address of a member that is down."""
     down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
@@ -146,14 +146,16 @@ def _add_advice_to_move_replica(
     row = rows[0]
     if parse_server_version(row["version"] or "").is_mysql_at_least(*MANAGED_SOURCE_LIST_VERSION):
         return found
-    command = instance_add_command(row["address"]) + ("" if row["may_promote"] else " --no-promote")
+    command = format_instance_add_command(row["address"]) + (
+        "" if row["may_promote"] else " --no-promote"
+    )
     command = add_channel_option(command, channel)
     advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
     # Keep this finding from being merged with others, because each replica needs its own command.
     return replace(found, action=command, advice=advice, plural="")
 
 
-def _describe_majority_absence(report: Report) -> str:
+def _describe_majority_absence(report: ClusterHealthReport) -> str:
     """Return a text such as "3 of 4 replicas are away" if most known replicas are disconnected, and
     otherwise "".
 
@@ -174,7 +176,7 @@ def _describe_majority_absence(report: Report) -> str:
     return f"{max(count, 1)} of {known} replicas {'are' if count > 1 else 'is'} away"
 
 
-def _describe_silent_member_cause(report: Report) -> str:
+def _describe_silent_member_cause(report: ClusterHealthReport) -> str:
     """Return a further possible cause of a replica's absence: it may be attached to a member that
     does not answer.
     """
@@ -210,7 +212,7 @@ def _rebuild_advice(replica: SeenReplicaData) -> str:
     )
 
 
-def _absent_replicas(report: Report) -> list[SeenReplicaData]:
+def _absent_replicas(report: ClusterHealthReport) -> list[SeenReplicaData]:
     """List the disconnected replicas that the relay did not refuse. Those whose binlog files will
     be purged soonest come first.
     """
@@ -219,7 +221,7 @@ def _absent_replicas(report: Report) -> list[SeenReplicaData]:
     return sorted((each for each in found if not each.get("refusal")), key=cut_off_urgency_key)
 
 
-def slow(report: Report) -> Iterator[Finding]:
+def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report attached replicas that lag in receiving transactions from the relay."""
     names, kind = replica_names(report), PROBLEM_KINDS_BY_CODE["replica-slow"]
     for replica in sorted(attached_replicas(report), key=cut_off_urgency_key):
@@ -227,10 +229,10 @@ def slow(report: Report) -> Iterator[Finding]:
             continue
         lag = f", {format_duration_rounded_down(replica['lag_seconds'])} behind in receiving"
         left = replica.get("seconds_until_cut_off")
-        name = f"replica {names.of(replica)}"
+        name = f"replica {names.name_of_replica(replica)}"
         is_urgent = left is not None and left < CUT_OFF_WARNING_SECONDS
         soon = f", and {describe_time_until_cut_off(left or 0)}" if is_urgent else ""
-        yield finding(
+        yield build_finding(
             "replica-cut-off-soon" if is_urgent else "replica-slow",
             name,
             f"it is lagging{lag}{soon}",
@@ -244,5 +246,7 @@ def slow(report: Report) -> Iterator[Finding]:
         )
 
 
-def _absent_replica_state(report: Report, replica: SeenReplicaData) -> replica_states.State:
+def _absent_replica_state(
+    report: ClusterHealthReport, replica: SeenReplicaData
+) -> replica_states.State:
     return replica_states.state_of_absent_replica(replica, report["archive"])

@@ -5,7 +5,7 @@ another account (`--queries-as`). This module does no I/O.
 from collections.abc import Iterable, Iterator
 
 from kingbus.api_types import SourceLoginData
-from kingbus.health.checks.finding import Finding, finding
+from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.texts import escape_and_truncate, format_shell_arguments
 
 
@@ -29,7 +29,7 @@ def check_refused_source_logins(logins: Iterable[SourceLoginData]) -> Iterator[F
             channel=login["channel"],
             queries_password_file="FILE",
         )
-        yield finding(
+        yield build_finding(
             "queries-refused",
             format_user_name(login),
             "this user's forwarded statements fail, as the source refuses the account "

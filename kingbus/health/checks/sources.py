@@ -7,16 +7,16 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
-from kingbus.health.checks.finding import Finding, finding, finding_from_member
+from kingbus.health.checks.finding import Finding, build_finding, finding_from_member
 from kingbus.health.checks.warnings import member_problems
 from kingbus.health.quorum import Quorum
 from kingbus.health.released_texts import get_receiver_error_code
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.health.source_effects import (
     COMMITS_WAIT_TEXT,
+    advise_semi_sync_off,
+    blocks_commits_for_long,
     describe_waiting_commits,
-    holds_commits,
-    release,
 )
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_down
@@ -42,7 +42,7 @@ _FAILURE_TEXT_BY_CODE: Final = {
 }
 
 
-def servers(report: Report) -> Iterator[Finding]:
+def check_database_servers(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report the problems that the leader has detected at the database servers: current sources,
     replicas that could be promoted, and former sources.
     """
@@ -55,10 +55,10 @@ def servers(report: Report) -> Iterator[Finding]:
             is_cause = what == "source" and problem["code"] == get_receiver_error_code(source)
             if is_cause and source["status"] != "running":
                 found = _add_waiting_commits_note(found, source)
-            yield found.of_channel(channel)
+            yield found.with_channel_name(channel)
 
 
-def check_receivers(report: Report) -> Iterator[Finding]:
+def check_receivers(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report sources from which the relay receives nothing."""
     lacks_room = any(
         problem["code"] in {"disk-full", "reserve-full"} for _, problem in member_problems(report)
@@ -77,14 +77,14 @@ def check_receivers(report: Report) -> Iterator[Finding]:
         )
         if any(problem["code"] == get_receiver_error_code(source) for problem in of_source):
             # Skip this source, because the leader has listed the same error among the database
-            # servers' problems, which `servers` reports.
+            # servers' problems, which `check_database_servers` reports.
             continue
         yield _build_not_replicating_finding(
             source, _format_source_name(source, channel)
-        ).of_channel(channel)
+        ).with_channel_name(channel)
 
 
-def waiting(report: Report) -> Iterator[Finding]:
+def check_waiting_commits(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report each source server whose semi-sync commits are blocked because the relay is not
     receiving its binlog. Other checks report why the relay is not receiving.
     """
@@ -92,7 +92,7 @@ def waiting(report: Report) -> Iterator[Finding]:
     if not Quorum(report["cluster"]).has_leader:
         for channel, address in (status.get("awaited_by", {}) if status else {}).items():
             name = f"source {address}" + (f" of channel {channel}" if channel else "")
-            yield finding(
+            yield build_finding(
                 "commits-wait",
                 name,
                 f"{COMMITS_WAIT_TEXT}, whose cluster has no leader",
@@ -100,17 +100,17 @@ def waiting(report: Report) -> Iterator[Finding]:
                 action="bring a majority of the members back, so that the cluster can elect "
                 "a leader",
                 advice="bring a majority of the members back, so that the cluster can elect "
-                f"a leader. {release(address)}",
-            ).of_channel(channel)
+                f"a leader. {advise_semi_sync_off(address)}",
+            ).with_channel_name(channel)
         return
     for channel, source in receiver_status_by_channel(report).items():
         is_passing = source["status"] == "connecting" and not source.get("error")
-        if source["status"] == "running" or is_passing or not holds_commits(source):
+        if source["status"] == "running" or is_passing or not blocks_commits_for_long(source):
             continue
         is_lost = get_receiver_error_code(source) == "source-unreachable"
         text = f"if it is up, {COMMITS_WAIT_TEXT}" if is_lost else COMMITS_WAIT_TEXT
         cause = _build_not_replicating_finding(source, "")
-        yield finding(
+        yield build_finding(
             "commits-wait",
             _format_source_name(source, channel),
             text,
@@ -121,7 +121,7 @@ def waiting(report: Report) -> Iterator[Finding]:
             advice=f"{cause.advice.removesuffix('.')}. Do not shut the source down or switch "
             "its semi-sync off by hand: both confirm the waiting commits to applications, "
             "although the relay lacks them",
-        ).of_channel(channel)
+        ).with_channel_name(channel)
 
 
 def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Finding:
@@ -130,27 +130,27 @@ def _add_waiting_commits_note(found: Finding, source: SyncerStatusData) -> Findi
 
     With semi-sync, the source cannot commit until the relay acknowledges again.
     """
-    waiting = describe_waiting_commits(source)
-    if not waiting:
+    check_waiting_commits = describe_waiting_commits(source)
+    if not check_waiting_commits:
         return found
     advice = found.advice
     # Suggest switching semi-sync off only if the source server itself is healthy. If a failover may
     # follow, the source must not confirm commits that the relay lacks, because they would be lost.
     if found.code in {"source-stopped", "source-password", "source-privilege"}:
         address = source.get("current_addr") or source["mysql_addr"]
-        advice = f"{advice.removesuffix('.')}. {release(address)}"
+        advice = f"{advice.removesuffix('.')}. {advise_semi_sync_off(address)}"
     # Add no text about blocked commits if the semi-sync timeout is long, because the check
-    # `waiting` reports that case as a separate outage.
-    if holds_commits(source):
-        return replace(found, is_broken=True, advice=advice)
+    # `check_waiting_commits` reports that case as a separate outage.
+    if blocks_commits_for_long(source):
+        return replace(found, breaks_functionality=True, advice=advice)
     headline = f"{found.headline}; {COMMITS_WAIT_TEXT}"
     if found.code == "source-unreachable":
-        waiting, headline = f"if it is up, {waiting}", found.headline
+        check_waiting_commits, headline = f"if it is up, {check_waiting_commits}", found.headline
     return replace(
         found,
-        is_broken=True,
-        problem=f"{found.problem}; {waiting}",
-        text=f"{found.text}; {waiting}",
+        breaks_functionality=True,
+        problem=f"{found.problem}; {check_waiting_commits}",
+        text=f"{found.text}; {check_waiting_commits}",
         headline=headline,
         advice=advice,
     )
@@ -164,14 +164,14 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
     )
     if status == "stopped" and not error:
         problem = "nothing is pulled from it"
-        found = finding("source-stopped", name, problem, headline="source stopped")
+        found = build_finding("source-stopped", name, problem, headline="source stopped")
         return _add_waiting_commits_note(found, source)
     if status == "connecting" and not error:
         headline = "the receiver is connecting to the source"
         problem = "it has not answered yet"
         action = "wait for the receiver to connect; only if that fails, bring the source back"
-        found = finding("source-unreachable", name, problem, headline=headline, action=action)
-        return replace(found, is_broken=False)
+        found = build_finding("source-unreachable", name, problem, headline=headline, action=action)
+        return replace(found, breaks_functionality=False)
     # Prefer the hint that the leader sent with the replication error to the general advice, because
     # that hint names the actual GTID sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""
@@ -191,7 +191,7 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
             each.get("step") == END_MAINTENANCE_COMMAND for each in source.get("problems") or ()
         ):
             action = f"start the source again, and only then run {END_MAINTENANCE_COMMAND}"
-    found = finding(
+    found = build_finding(
         code,
         name,
         problem,
@@ -204,26 +204,26 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
     return _add_waiting_commits_note(found, source)
 
 
-def check_running_sources(report: Report) -> Iterator[Finding]:
+def check_running_sources(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report problems of sources from which the relay is pulling: lag, a wrong role or setting, or
     inactive semi-sync.
     """
     for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
             for late in _check_running_source(source, _format_source_name(source, channel)):
-                yield late.of_channel(channel)
+                yield late.with_channel_name(channel)
 
 
 def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Finding]:
     if error := source.get("error"):
         if get_receiver_error_code(source) == "source-role":
             problem = f"it is not a {source['follows']} of its replication group"
-            yield finding("source-role", name, problem, text=f"{name}: {error}", cause=error)
+            yield build_finding("source-role", name, problem, text=f"{name}: {error}", cause=error)
         else:
             problem = "one of its settings keeps transactions from the relay"
-            yield finding("source-setting", name, problem, cause=error)
+            yield build_finding("source-setting", name, problem, cause=error)
     if (behind := source.get("seconds_behind_source") or 0) > LAG_WARNING_SECONDS:
-        yield finding(
+        yield build_finding(
             "source-lag",
             name,
             f"the relay is {format_duration_rounded_down(behind)} behind this source",
@@ -231,7 +231,7 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
     codes = {problem["code"] for problem in source.get("problems") or ()}
     is_reported = codes & {"semi-sync-off", "semi-sync-timed-out", "semi-sync-shared"}
     if source.get("semi_sync") and not source.get("semi_sync_active") and not is_reported:
-        yield finding(
+        yield build_finding(
             "semi-sync-off",
             name,
             "the source commits without waiting for the relay, though semi-sync is configured",
@@ -240,7 +240,7 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
         )
 
 
-def check_source_retention(report: Report) -> Iterator[Finding]:
+def check_source_retention(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report sources that will soon purge transactions that the relay lacks, as of
     `report["now"]`.
     """
@@ -261,7 +261,7 @@ def check_source_retention(report: Report) -> Iterator[Finding]:
                 if keeps
                 else "no closed binlog files"
             )
-            yield finding(
+            yield build_finding(
                 "source-purges",
                 _format_source_name(source, channel),
                 f"{when} the source may purge transactions that the relay has not received",
@@ -282,18 +282,18 @@ def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
     if not source.get("source_keeps_seconds"):
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
-    if parse_server_version(version).is_mariadb_or_before(8):
+    if parse_server_version(version).is_mariadb_or_mysql_before(8):
         return f"at the source: SET GLOBAL expire_logs_days = {days}"
     return f"at the source: SET GLOBAL binlog_expire_logs_seconds = {days * 86400}"
 
 
-def clocks(report: Report) -> Iterator[Finding]:
+def check_source_clocks(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report sources whose clock differs from the leader's."""
     for channel, source in receiver_status_by_channel(report).items():
         ahead = source.get("clock_difference_seconds") or 0
         if abs(ahead) >= CLOCK_SKEW_SECONDS_MAX:
             way = "ahead of" if ahead > 0 else "behind"
-            yield finding(
+            yield build_finding(
                 "clock-differs",
                 _format_source_name(source, channel),
                 f"its clock is {abs(ahead)} s {way} that of the leader of the relay cluster",

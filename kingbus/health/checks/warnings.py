@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.api_types import ProblemData
 from kingbus.health.checks.finding import Finding, finding_from_member, iter_member_measurements
 from kingbus.health.released_texts import iter_member_problems
-from kingbus.health.report import Report
+from kingbus.health.report import ClusterHealthReport
 from kingbus.problems import TAKEOVER_UNREADY_CODE
 
 _HEADLINE_BY_PROBLEM_CODE: Final = {
@@ -23,7 +23,7 @@ _HEADLINE_BY_PROBLEM_CODE: Final = {
 """
 
 
-def member_problems(report: Report) -> list[tuple[str, ProblemData]]:
+def member_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]]:
     """List all problems that members have reported, each with the member's name."""
     status = report["cluster_status"]
     if status is None:
@@ -35,7 +35,7 @@ def member_problems(report: Report) -> list[tuple[str, ProblemData]]:
     ]
 
 
-def check_member_problems(report: Report) -> Iterator[Finding]:
+def check_member_problems(report: ClusterHealthReport) -> Iterator[Finding]:
     """Yield one finding for each problem that a member reports."""
     status, found = report["cluster_status"], member_problems(report)
     # While all known replicas are attached, a refused login comes from an unknown client, which is

@@ -9,9 +9,9 @@ from collections.abc import Collection
 from typing import Final
 
 from kingbus.binlog.gtid import GTID_NUMBER_MAX, GtidSet
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.errors import KingbusError
-from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.adoption.survey import AttachInspection
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared.channels import Channel, Origin
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
@@ -24,14 +24,19 @@ _NAME_LIST_CHARS_MAX: Final = 300
 _LEAVE_REPLICA_HINT: Final = "leave it where it is"
 
 
-class NotYetError(KingbusError):
+class TemporaryObstacleError(KingbusError):
     """The database server cannot be attached to the relay yet, but may be attachable within
     seconds, once its replication has caught up.
     """
 
 
 def check_server_can_be_moved(
-    survey: Survey, channel: Channel | None, *, again: str, may_promote: bool, stays: bool = False
+    survey: AttachInspection,
+    channel: Channel | None,
+    *,
+    again: str,
+    may_promote: bool,
+    stays: bool = False,
 ) -> None:
     """Raise KingbusError unless the server can safely get the source's transactions from the relay.
 
@@ -53,7 +58,8 @@ def check_server_can_be_moved(
     _check_strict_mode(survey)
     if survey.foreign and may_promote:
         raise KingbusError(
-            f"{survey.facts.address} has transactions that the source lacks, as from a second "
+            f"{survey.server_state.address} has transactions "
+            "that the source lacks, as from a second "
             "source or a local statement, so it must never be "
             f"promoted: {abbreviate_gtid_set(survey.foreign)}",
             hint="to attach the server with its present data, as a replica that is never "
@@ -61,14 +67,14 @@ def check_server_can_be_moved(
         )
 
 
-def _check_restored_backup(survey: Survey) -> None:
+def _check_restored_backup(survey: AttachInspection) -> None:
     """Refuse a server without a channel for the source's transactions if it is not a copy of the
     source, or follows a diverged copy.
     """
-    facts, known = survey.facts, survey.history.gtids
+    facts, known = survey.server_state, survey.source_history.source_gtids
     had = _applied_gtids(survey)
     if known and not had.overlaps(known):
-        if survey.channels or survey.foreign:
+        if survey.replication_channels or survey.foreign:
             raise KingbusError(
                 f"{facts.address} has no transaction in common with the source of this relay",
                 hint="check the server's address and --channel. To make the server replicate "
@@ -80,7 +86,7 @@ def _check_restored_backup(survey: Survey) -> None:
             f"from a backup of the source, it is enough to set its {variable} to the GTIDs of "
             "that backup"
         )
-    for other in (each for each in survey.channels if each.gtids.overlaps(known)):
+    for other in (each for each in survey.replication_channels if each.gtids.overlaps(known)):
         raise KingbusError(
             f"the {other.label} of {facts.address} replicates from another primary, which was "
             "copied from the relay's source but has gone its own way since and has different data",
@@ -89,10 +95,14 @@ def _check_restored_backup(survey: Survey) -> None:
         )
 
 
-def _check_strict_mode(survey: Survey) -> None:
+def _check_strict_mode(survey: AttachInspection) -> None:
     """Refuse a MariaDB server whose applier is bound to stop because of a local transaction."""
-    facts = survey.facts
-    if survey.is_strict and not facts.unlogged and (ahead := _local_gtids_ahead_of_source(survey)):
+    facts = survey.server_state
+    if (
+        survey.has_gtid_strict_mode
+        and not facts.unlogged
+        and (ahead := _local_gtids_ahead_of_source(survey))
+    ):
         raise KingbusError(
             f"{facts.address} has written {ahead} to its binary log itself, so with "
             "gtid_strict_mode its replication SQL thread would stop at the source's next "
@@ -102,17 +112,21 @@ def _check_strict_mode(survey: Survey) -> None:
         )
 
 
-def _local_gtids_ahead_of_source(survey: Survey) -> str:
+def _local_gtids_ahead_of_source(survey: AttachInspection) -> str:
     """Return, as text, the GTIDs that a MariaDB server has written itself with sequence numbers
     that the source has not reached yet.
     """
-    domains = Position.of(survey.history.gtids).last
-    ahead = Position.of(survey.foreign).domains_ahead_of(survey.position or Position({}))
-    return str(Position({each: end for each, end in ahead.last.items() if each in domains}))
+    domains = MariadbGtidPosition.from_gtid_set(survey.source_history.source_gtids).last
+    ahead = MariadbGtidPosition.from_gtid_set(survey.foreign).domains_ahead_of(
+        survey.resume_gtid_position or MariadbGtidPosition({})
+    )
+    return str(
+        MariadbGtidPosition({each: end for each, end in ahead.last.items() if each in domains})
+    )
 
 
-def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
-    facts, link = survey.facts, channel.link
+def _check_channel(survey: AttachInspection, channel: Channel, *, stays: bool) -> None:
+    facts, link = survey.server_state, channel.link
     start = facts.dialect.statement_for_channel(facts.dialect.start, link.name)
     if link.apply_error:
         raise KingbusError(
@@ -140,8 +154,8 @@ def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
         )
 
 
-def blocked_applier_error(address: str) -> NotYetError:
-    return NotYetError(
+def blocked_applier_error(address: str) -> TemporaryObstacleError:
+    return TemporaryObstacleError(
         f"the applier of {address} waits for a lock of another session, so it could not be stopped "
         "for the move",
         hint="find the blocking session with SHOW PROCESSLIST on the replica, and repeat the "
@@ -149,31 +163,38 @@ def blocked_applier_error(address: str) -> NotYetError:
     )
 
 
-def must_apply_relay_log_first(survey: Survey, channel: Channel | None) -> bool:
+def must_apply_relay_log_first(survey: AttachInspection, channel: Channel | None) -> bool:
     """Tell whether a channel must apply its whole relay log before it can change to GTIDs."""
     is_by_file = channel is not None and not channel.link.is_by_gtid
-    return is_by_file and survey.facts.dialect.is_mariadb and survey.position is None
+    return (
+        is_by_file
+        and survey.server_state.dialect.is_mariadb
+        and survey.resume_gtid_position is None
+    )
 
 
-def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
+def _check_gtids_are_complete(survey: AttachInspection, channel: Channel) -> None:
     """Refuse a MySQL server that replicates by file and position and has gaps in its GTID set.
 
     Such gaps arise if the server was loaded without `gtid_purged`. With auto-positioning, the
     server would request old transactions that are already in its tables.
     """
-    had = survey.facts.executed.union(channel.seen)
-    holes = survey.history.gtids.subtract(had)
-    for key, tag, _, last in select_gtids_written_by(survey.relay.source_uuid, had).runs():
+    had = survey.server_state.executed.union(channel.received_gtids)
+    holes = survey.source_history.source_gtids.subtract(had)
+    for key, tag, _, last in select_gtids_written_by(survey.relay_state.source_uuid, had).runs():
         tail = GtidSet()
         tail.add(key, tag, last + 1, GTID_NUMBER_MAX)
         if not had.overlaps(tail):
             holes = holes.subtract(tail)
     if holes:
         error = (
-            NotYetError if _is_catching_up(channel) and channel.link.has_backlog else KingbusError
+            TemporaryObstacleError
+            if _is_catching_up(channel) and channel.link.has_backlog
+            else KingbusError
         )
         raise error(
-            f"{survey.facts.address} replicates by file and position, and its gtid_executed lacks "
+            f"{survey.server_state.address} replicates by file "
+            "and position, and its gtid_executed lacks "
             f"{abbreviate_gtid_set(holes)}, which it would get again",
             hint="if the replica is only lagging, let it catch up. If its tables already "
             "contain the missing transactions, add their GTIDs to its gtid_purged. Then "
@@ -181,60 +202,72 @@ def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
         )
 
 
-def _check_gtid_domains_differ(survey: Survey) -> None:
+def _check_gtid_domains_differ(survey: AttachInspection) -> None:
     """Refuse a MariaDB server whose sources share a GTID domain, because the server keeps only one
     position per domain.
     """
-    domains = Position.of(survey.history.gtids).last.keys()
-    for other in (each for each in survey.channels if each.origin is Origin.OTHER):
-        if shared := sorted(domains & Position.of(other.gtids).last.keys()):
+    domains = MariadbGtidPosition.from_gtid_set(survey.source_history.source_gtids).last.keys()
+    for other in (each for each in survey.replication_channels if each.origin is Origin.OTHER):
+        if shared := sorted(domains & MariadbGtidPosition.from_gtid_set(other.gtids).last.keys()):
             raise KingbusError(
-                f"the {other.label} of {survey.facts.address} has another source in the same GTID "
+                f"the {other.label} of {survey.server_state.address} "
+                "has another source in the same GTID "
                 f"domain {shared[0]}, so the server cannot replicate from the relay by GTID",
                 hint="check that --channel names the right kingbus channel. Otherwise give "
                 "each source server its own gtid_domain_id",
             )
 
 
-def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
+def _check_relay_is_current(survey: AttachInspection, channel: Channel | None) -> None:
     """Raise KingbusError if the kingbus relay is not ready to serve this replica: the relay is not
     receiving from the source although the replica is, or it lacks transactions that the replica
     already has.
     """
-    relay, address = survey.relay, survey.facts.address
+    relay, address = survey.relay_state, survey.server_state.address
     if channel is not None and channel.link.receives == "Yes" and relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
-        error = NotYetError if relay.status == "connecting" else KingbusError
+        error = TemporaryObstacleError if relay.status == "connecting" else KingbusError
         raise error(
             f"{address} is replicating, but the relay is not receiving from the source: the "
             f"relay's receiver is {relay.status}{why}",
             hint="kingbus source status",
         )
-    had = _applied_gtids(survey).union(channel.seen) if channel else _applied_gtids(survey)
+    had = (
+        _applied_gtids(survey).union(channel.received_gtids) if channel else _applied_gtids(survey)
+    )
     if ahead := subtract_known_gtids(
-        survey.facts, had.intersect(survey.history.gtids), relay.executed
+        survey.server_state, had.intersect(survey.source_history.source_gtids), relay.executed
     ):
-        raise NotYetError(
+        raise TemporaryObstacleError(
             f"the relay has not yet received these transactions of the source, which {address} "
             f"already has: {abbreviate_gtid_set(ahead)}",
             hint="kingbus source status",
         )
 
 
-def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
+def _check_intermediate_primaries(survey: AttachInspection, channel: Channel) -> None:
     """Refuse a replica whose intermediate primary filters, delays or adds transactions."""
-    address, link = survey.facts.address, channel.link
-    between = [each for each in channel.upstreams if each.facts.uuid not in survey.history.source]
-    own_filters = _split_replication_filters([*link.filters, *survey.facts.filters])
+    address, link = survey.server_state.address, channel.link
+    between = [
+        each
+        for each in channel.upstreams
+        if each.facts.uuid not in survey.source_history.source_identifiers
+    ]
+    own_filters = _split_replication_filters([*link.filters, *survey.server_state.filters])
     semi_sync = between[0].facts.semi_sync if between else None
-    is_awaited = semi_sync and semi_sync.is_enabled and semi_sync.clients == semi_sync.needed
+    is_awaited = (
+        semi_sync and semi_sync.is_enabled and semi_sync.clients == semi_sync.required_ack_count
+    )
     if is_awaited and survey.acknowledges and link.receives == "Yes":
         raise KingbusError(
             f"the applier of {link.address} waits for the semi-sync acknowledgements of {address}",
             hint=f"switch semi-sync off at {link.address} first",
         )
     for upstream in between:
-        facts, feeding = upstream.facts, list_channels_from_source(upstream.facts, survey.history)
+        facts, feeding = (
+            upstream.facts,
+            list_channels_from_source(upstream.facts, survey.source_history),
+        )
         filters = [each for one in feeding for each in one.filters] or list(facts.filters)
         filters += [f"{name}={value}" for name, value in (facts.binlog_filters or {}).items()]
         if filters and not _split_replication_filters(filters) <= own_filters:
@@ -255,7 +288,7 @@ def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
     if survey.tables is None or survey.source_tables is None:
         return
     if not between and not own_filters and (missing := survey.source_tables - survey.tables):
-        error = NotYetError if _is_catching_up(channel) else KingbusError
+        error = TemporaryObstacleError if _is_catching_up(channel) else KingbusError
         raise error(
             f"{address} lacks tables of the source, and {link.address} cannot be asked whether it "
             f"filters them out: {_format_tables(missing)}",
@@ -265,20 +298,23 @@ def _check_intermediate_primaries(survey: Survey, channel: Channel) -> None:
     _check_no_table_loses_updates(survey, channel)
 
 
-def _check_no_table_loses_updates(survey: Survey, channel: Channel) -> None:
+def _check_no_table_loses_updates(survey: AttachInspection, channel: Channel) -> None:
     """Refuse a replica whose channel also feeds tables that the relay's source does not have."""
     assert survey.tables is not None, "the caller has checked that"
     assert survey.source_tables is not None, "the caller has checked that"
     gtids, tables = channel.gtids, survey.tables
     if channel.upstreams:
         tables &= channel.upstreams[0].tables
-    elif len(survey.channels) == 1:
-        gtids = survey.foreign.subtract(select_gtids_written_by(survey.facts.uuid, survey.foreign))
-    is_fed = survey.history.has_other_writers(gtids) and channel.link.receives == "Yes"
+    elif len(survey.replication_channels) == 1:
+        gtids = survey.foreign.subtract(
+            select_gtids_written_by(survey.server_state.uuid, survey.foreign)
+        )
+    is_fed = survey.source_history.has_other_writers(gtids) and channel.link.receives == "Yes"
     if is_fed and (extra := tables - survey.source_tables):
         name = f" --for-channel {quote_shell_word(channel.link.name)}" if channel.link.name else ""
         raise KingbusError(
-            f"the {channel.label} of {survey.facts.address} also brings transactions that the "
+            f"the {channel.label} of {survey.server_state.address} "
+            "also brings transactions that the "
             f"relay lacks, and these tables would no longer be updated: {_format_tables(extra)}",
             hint=f"{_LEAVE_REPLICA_HINT}. If the replica does not need those tables, stop its "
             "replication channel, and run on it the statements that `kingbus replica sql "
@@ -286,19 +322,19 @@ def _check_no_table_loses_updates(survey: Survey, channel: Channel) -> None:
         )
 
 
-def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> None:
+def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | None) -> None:
     """Refuse the move unless the relay can send every transaction that the server has not applied.
 
     Transactions in the server's relay log do not count, because a change of source or a restart may
     discard that log.
     """
-    facts, applied = survey.facts, _applied_gtids(survey)
+    facts, applied = survey.server_state, _applied_gtids(survey)
     if must_apply_relay_log_first(survey, channel):
         # The replica's GTID position is unknown until it has applied its relay log. This check runs
         # again at that point.
         return
     if lost := subtract_known_gtids(
-        facts, select_gtids_written_by(facts.uuid, survey.relay.executed), applied
+        facts, select_gtids_written_by(facts.uuid, survey.relay_state.executed), applied
     ):
         # The server has lost transactions that it once wrote as the source, so it needs a new copy
         # of the data. Replication cannot bring them back, because a replica skips events that carry
@@ -307,7 +343,7 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
             "the server has lost transactions that it wrote while it was the source: "
             f"{abbreviate_gtid_set(lost)}"
         )
-    missing = subtract_known_gtids(facts, survey.purged, applied)
+    missing = subtract_known_gtids(facts, survey.relay_purged_gtids, applied)
     if channel is None:
         if missing:
             raise InexactRewindError(
@@ -316,9 +352,13 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
             )
     else:
         if not facts.dialect.is_mariadb:
-            missing.update(channel.seen.subtract(applied).subtract(survey.history.gtids))
+            missing.update(
+                channel.received_gtids.subtract(applied).subtract(
+                    survey.source_history.source_gtids
+                )
+            )
         if missing:
-            error = NotYetError if _is_catching_up(channel) else KingbusError
+            error = TemporaryObstacleError if _is_catching_up(channel) else KingbusError
             raise error(
                 f"{facts.address} has not yet applied "
                 f"{abbreviate_gtid_set(missing)}, which the relay "
@@ -327,7 +367,11 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
                 "from its current source",
             )
     if stray := _gtid_position_not_in_relay(survey):
-        error = NotYetError if channel is not None and _is_catching_up(channel) else KingbusError
+        error = (
+            TemporaryObstacleError
+            if channel is not None and _is_catching_up(channel)
+            else KingbusError
+        )
         raise error(
             f"{facts.address} would continue replicating after the GTID {stray}, which is no "
             "transaction of the source",
@@ -336,12 +380,15 @@ def _check_relay_can_send_missing(survey: Survey, channel: Channel | None) -> No
         )
 
 
-def _gtid_position_not_in_relay(survey: Survey) -> str:
+def _gtid_position_not_in_relay(survey: AttachInspection) -> str:
     """Return, as text, the part of a MariaDB server's GTID position that the relay would not find
     in its log.
     """
-    known = survey.history.gtids.union(survey.relay.executed)
-    domains, ends = Position.of(known).last, survey.position.last if survey.position else {}
+    known = survey.source_history.source_gtids.union(survey.relay_state.executed)
+    domains, ends = (
+        MariadbGtidPosition.from_gtid_set(known).last,
+        survey.resume_gtid_position.last if survey.resume_gtid_position else {},
+    )
     return ",".join(
         f"{domain}-{writer}-{number}"
         for domain, (writer, number) in ends.items()
@@ -350,13 +397,13 @@ def _gtid_position_not_in_relay(survey: Survey) -> str:
     )
 
 
-def _applied_gtids(survey: Survey) -> GtidSet:
+def _applied_gtids(survey: AttachInspection) -> GtidSet:
     """Return the GTIDs that the server counts as applied when it requests transactions from a
     source.
     """
-    if survey.position is None:
-        return survey.facts.executed
-    return GtidSet.parse(str(survey.position))
+    if survey.resume_gtid_position is None:
+        return survey.server_state.executed
+    return GtidSet.parse(str(survey.resume_gtid_position))
 
 
 def _is_catching_up(channel: Channel) -> bool:

@@ -9,14 +9,14 @@ import time
 from contextlib import ExitStack, suppress
 from typing import Final
 
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
 from kingbus.procedures.adoption.checks import blocked_applier_error
-from kingbus.procedures.adoption.plan import Plan
-from kingbus.procedures.adoption.probe import Route
+from kingbus.procedures.adoption.plan import AttachPlan
+from kingbus.procedures.adoption.probe import RelayEndpoint
 from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.procedures.shared import statements
 from kingbus.servers.dialect import quoted
@@ -56,22 +56,22 @@ class ChannelMover:
         self._server = server
         self._dialect = server.dialect()
         self._undo = undo
-        self._postponed: settings.Options = {}
+        self._postponed: settings.ChangeSourceOptions = {}
 
-    def status(self, name: str) -> ReplicaStatus:
+    def channel_status(self, name: str) -> ReplicaStatus:
         found = (each for each in self._server.replica_status() if each.name == name)
         return next(found, ReplicaStatus(name=name))
 
-    def stop(self, link: ReplicaStatus, thread: str = "") -> None:
+    def stop_channel(self, link: ReplicaStatus, thread: str = "") -> None:
         """Stop a channel, or one of its threads."""
         self._undo.callback(self._restore_threads, link)
-        self._run_on_channel(self._dialect.stop, link.name, thread)
+        self._run_on_channel(self._dialect.stop_replica_statement, link.name, thread)
 
-    def start(self, link: ReplicaStatus) -> None:
+    def start_channel(self, link: ReplicaStatus) -> None:
         self._undo.callback(self._restore_threads, link)
         self._run_on_channel(self._dialect.start, link.name)
 
-    def halt(self, plan: Plan) -> None:
+    def halt(self, plan: AttachPlan) -> None:
         """Stop the replication threads that must not run while the channel is pointed at the relay.
         The SQL thread keeps running where possible, so that the relay log is kept.
         """
@@ -84,17 +84,19 @@ class ChannelMover:
             if time.monotonic() > deadline:
                 raise blocked_applier_error(self._server.address)
             time.sleep(10 * _POLL_SECONDS)
-        self.stop(link, "IO_THREAD")
-        if plan.drains:
+        self.stop_channel(link, "IO_THREAD")
+        if plan.applies_relay_log_first:
             self._wait_for_relay_log_applied(link.name)
         # Stop the applier only where necessary, because MySQL keeps the relay log, and with it a
         # delayed replica's backlog, only while the applier runs.
         if self._dialect.is_mariadb or not link.is_by_gtid:
-            self._run_on_channel(self._dialect.stop, link.name)
+            self._run_on_channel(self._dialect.stop_replica_statement, link.name)
 
     def _wait_for_relay_log_applied(self, name: str) -> None:
         deadline = time.monotonic() + RELAY_LOG_APPLY_SECONDS_MAX
-        while (link := self.status(name)).read_until != link.executed_until and link.has_backlog:
+        while (
+            link := self.channel_status(name)
+        ).read_until != link.executed_until and link.has_backlog:
             if time.monotonic() > deadline or not link.applies:
                 raise KingbusError(
                     f"{self._server.address} has not applied its relay log within "
@@ -105,13 +107,15 @@ class ChannelMover:
                 )
             time.sleep(_POLL_SECONDS)
 
-    def set_position(self, wanted: Position, domains: frozenset[int]) -> None:
+    def set_gtid_slave_pos(self, wanted: MariadbGtidPosition, domains: frozenset[int]) -> None:
         """Set a MariaDB server's gtid_slave_pos to `wanted` in the relay's GTID `domains`, and keep
         its position in all other domains.
         """
 
-        def present() -> Position:
-            return Position.parse(self._server.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0])
+        def present() -> MariadbGtidPosition:
+            return MariadbGtidPosition.parse(
+                self._server.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0]
+            )
 
         ours = {domain: end for domain, end in wanted.last.items() if domain in domains}
         if ours.items() <= present().last.items():
@@ -128,12 +132,12 @@ class ChannelMover:
                         "or has applied its relay log",
                     )
                 resume.callback(self._restore_threads, link)
-                self._run_on_channel(self._dialect.stop, link.name)
-            position = Position({**present().last, **ours})
+                self._run_on_channel(self._dialect.stop_replica_statement, link.name)
+            position = MariadbGtidPosition({**present().last, **ours})
             self._server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(position))}")
 
-    def point(
-        self, name: str, route: Route, login: tuple[str, str] | None, *, group_name: str
+    def point_channel_at_relay(
+        self, name: str, route: RelayEndpoint, login: tuple[str, str] | None, *, group_name: str
     ) -> None:
         """Point a stopped or new replication channel at the relay, and start it.
 
@@ -142,16 +146,17 @@ class ChannelMover:
         """
         server, dialect = self._server, self._dialect
         moves = bool(group_name) and dialect.has_source_lists
-        old, halted = settings.read_channel_options(server, name), self.status(name)
+        old, halted = settings.read_channel_options(server, name), self.channel_status(name)
         new = settings.build_relay_options(
-            dialect, old, route.node, login, tls=route.tls, moves=moves
+            dialect, old, route.node_address, login, tls=route.tls_settings, moves=moves
         )
         if halted.applies and settings.AUTO_FAILOVER_OPTION in new:
             self._postponed = {
                 each: new.pop(each) for each in (settings.AUTO_FAILOVER_OPTION, "RETRY_COUNT")
             }
             # Make the replica keep retrying this one relay node, because its automatic failover to
-            # other nodes is switched on only at the end of the command, by `finish`.
+            # other nodes is switched on only at the end of the command, by
+            # `apply_auto_failover_option`.
             new["RETRY_COUNT"] = "86400"
         password = settings.read_channel_password(server, name) if old and login else None
         if moves:
@@ -166,7 +171,7 @@ class ChannelMover:
         elif login and password is None:
             self.is_final = True
         else:
-            back = settings.restore_options(dialect, old, new, halted.executed_until)
+            back = settings.build_rollback_options(dialect, old, new, halted.executed_until)
             self._undo.callback(
                 self._restore_previous_source,
                 halted,
@@ -174,7 +179,7 @@ class ChannelMover:
             )
         self._run_on_channel(dialect.start, name)
 
-    def finish(self, name: str) -> bool:
+    def apply_auto_failover_option(self, name: str) -> bool:
         """Set the replication channel's SOURCE_CONNECTION_AUTO_FAILOVER option, if that change was
         postponed when the channel was pointed at the relay. Return whether anything was changed.
 
@@ -184,7 +189,7 @@ class ChannelMover:
         if not self._postponed:
             return False
         try:
-            self._run_on_channel(self._dialect.stop, name)
+            self._run_on_channel(self._dialect.stop_replica_statement, name)
             self._execute_statements(
                 [settings.change_source_statement(self._dialect, name, self._postponed)]
             )
@@ -192,16 +197,22 @@ class ChannelMover:
             self._run_on_channel(self._dialect.start, name)
         return True
 
-    def _restore_previous_source(self, halted: ReplicaStatus, options: settings.Options) -> None:
+    def _restore_previous_source(
+        self, halted: ReplicaStatus, options: settings.ChangeSourceOptions
+    ) -> None:
         dialect, name = self._dialect, halted.name
         keeps_applier = halted.applies and halted.is_by_gtid
-        self._run_on_channel(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
+        self._run_on_channel(
+            dialect.stop_replica_statement, name, "IO_THREAD" if keeps_applier else ""
+        )
         self._server.ask(
             settings.change_source_statement(dialect, name, options),
             seconds=STOP_REPLICA_SECONDS_MAX,
         )
 
-    def _replace_source_list(self, halted: ReplicaStatus, route: Route, group_name: str) -> None:
+    def _replace_source_list(
+        self, halted: ReplicaStatus, route: RelayEndpoint, group_name: str
+    ) -> None:
         """Make the relay the only entry in the channel's failover source list. An old entry would
         lead the channel away from the relay.
         """
@@ -221,25 +232,28 @@ class ChannelMover:
                 server.ask,
                 f"SELECT asynchronous_connection_failover_add_source({source}, {weight})",
             )
-        server.attempt(statements.remove_source_list_statement(name, group_name))
+        server.execute_ignoring_errors(statements.remove_source_list_statement(name, group_name))
         for group, configuration in groups:
-            server.attempt(statements.remove_source_list_statement(name, str(group)))
+            server.execute_ignoring_errors(
+                statements.remove_source_list_statement(name, str(group))
+            )
             weights = json.loads(str(configuration))
-            listing = attachment.listing(
+            listing = attachment.add_managed_source_statement(
                 name,
                 str(group),
                 Address.parse(halted.address),
                 weights=(weights["Primary_weight"], weights["Secondary_weight"]),
             )
             self._undo.callback(server.ask, listing)
-        server.ask(attachment.listing(name, group_name, route.node))
+        server.ask(attachment.add_managed_source_statement(name, group_name, route.node_address))
         self._undo.callback(
-            server.attempt, statements.remove_source_list_statement(name, group_name)
+            server.execute_ignoring_errors,
+            statements.remove_source_list_statement(name, group_name),
         )
 
     def _restore_threads(self, before: ReplicaStatus) -> None:
         """Start and stop a channel's threads, so that the same ones run as `before`."""
-        dialect, now = self._dialect, self.status(before.name)
+        dialect, now = self._dialect, self.channel_status(before.name)
         receives = before.receives != "No" or self.is_final
         applies = before.applies or self.is_final
         if receives and applies:
@@ -250,10 +264,12 @@ class ChannelMover:
             ("IO_THREAD", receives, now.receives != "No"),
         ):
             if wanted != runs:
-                self._run_on_channel(dialect.start if wanted else dialect.stop, before.name, thread)
+                self._run_on_channel(
+                    dialect.start if wanted else dialect.stop_replica_statement, before.name, thread
+                )
 
     def _run_on_channel(self, verb: str, name: str, thread: str = "") -> None:
         self._execute_statements([self._dialect.statement_for_channel(verb, name, thread)])
 
     def _execute_statements(self, sql: list[str]) -> None:
-        self._server.perform(sql, seconds=STOP_REPLICA_SECONDS_MAX)
+        self._server.execute_statements(sql, seconds=STOP_REPLICA_SECONDS_MAX)

@@ -8,7 +8,7 @@ from enum import Enum, auto
 
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.adoption.checks import check_server_can_be_moved, must_apply_relay_log_first
-from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.adoption.survey import AttachInspection
 from kingbus.procedures.rejoin.errors import OwnTransactionsError
 from kingbus.procedures.shared.channels import (
     Channel,
@@ -18,13 +18,13 @@ from kingbus.procedures.shared.channels import (
     find_duplicate_channels,
 )
 from kingbus.procedures.shared.sets import abbreviate_gtid_set
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.state.instances import ROLE_FORMER_SOURCE, Instance
+from kingbus.state.instances import ROLE_FORMER_SOURCE, DatabaseInstance
 
 
-class Step(Enum):
+class AttachStep(Enum):
     """The kinds of changes, in the order in which they are made."""
 
     REJOIN = auto()
@@ -51,14 +51,14 @@ class AdoptionRequest:
     """
 
     command: str
-    may_promote: bool = True
-    listeners: Sequence[Address] = ()
-    tls: Mapping[str, str] = field(default_factory=dict)
-    names_user: bool = False
+    is_failover_candidate: bool = True
+    relay_addresses: Sequence[Address] = ()
+    tls_settings: Mapping[str, str] = field(default_factory=dict)
+    has_explicit_replica_user: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class AttachPlan:
     """The changes that attach a server to the relay, each with a description that a dry run prints
     after "would".
 
@@ -67,32 +67,38 @@ class Plan:
     TLS settings.
     """
 
-    changes: Mapping[Step, str]
+    changes: Mapping[AttachStep, str]
     name: str
     channel: Channel | None = None
     duplicates: Sequence[Channel] = ()
     tls: Mapping[str, str] = field(default_factory=dict)
-    keeps_login: bool = False
-    drains: bool = False
+    keeps_replication_user: bool = False
+    applies_relay_log_first: bool = False
     notes: Sequence[str] = ()
 
     @property
-    def link(self) -> ReplicaStatus | None:
+    def replica_status(self) -> ReplicaStatus | None:
         return self.channel.link if self.channel else None
 
 
-def plan(
-    survey: Survey, entry: Instance, wish: AdoptionRequest, *, has_events: bool = False
-) -> Plan:
+def plan_attachment(
+    survey: AttachInspection,
+    entry: DatabaseInstance,
+    wish: AdoptionRequest,
+    *,
+    has_events: bool = False,
+) -> AttachPlan:
     """Plan the changes that attach a database server to the relay for `kingbus instance add`, or
     raise KingbusError if that would be unsafe.
 
     `entry` is the cluster's record of the server, and `has_events` says whether the server has
     enabled scheduled events.
     """
-    facts = survey.facts
-    channel = choose_channel_for_source(facts, survey.channels)
-    duplicates = find_duplicate_channels(channel, facts, survey.channels, survey.history)
+    facts = survey.server_state
+    channel = choose_channel_for_source(facts, survey.replication_channels)
+    duplicates = find_duplicate_channels(
+        channel, facts, survey.replication_channels, survey.source_history
+    )
     is_former = _is_former_source(survey, entry, channel)
     if is_former and (stranded := select_gtids_written_by(facts.uuid, survey.foreign)):
         raise OwnTransactionsError(
@@ -103,69 +109,79 @@ def plan(
         )
     stays = channel is not None and not _needs_change_source(channel, wish)
     check_server_can_be_moved(
-        survey, channel, again=wish.command, may_promote=wish.may_promote, stays=stays
+        survey, channel, again=wish.command, may_promote=wish.is_failover_candidate, stays=stays
     )
-    name = channel.link.name if channel else choose_unused_channel_name(facts, survey.channels)
+    name = (
+        channel.link.name
+        if channel
+        else choose_unused_channel_name(facts, survey.replication_channels)
+    )
     # Keep the user of a channel that already leads to the relay: that user may be limited to
     # certain tables, and a new user would not be.
     keeps_login = (
         channel is not None
         and channel.origin is Origin.RELAY
-        and not (wish.names_user or channel.link.is_login_refused)
+        and not (wish.has_explicit_replica_user or channel.link.is_login_refused)
     )
     if is_former:
-        changes = {Step.REJOIN: "fence it as a former source, and attach it to the relay"}
+        changes = {AttachStep.REJOIN: "fence it as a former source, and attach it to the relay"}
     else:
         changes = dict(_list_planned_changes(facts, channel, duplicates, name, wish))
-    standing = "as a candidate" if wish.may_promote else "as a replica that is never promoted"
-    changes[Step.RECORD] = f"record it {standing}"
+    standing = (
+        "as a candidate" if wish.is_failover_candidate else "as a replica that is never promoted"
+    )
+    changes[AttachStep.RECORD] = f"record it {standing}"
     if duplicates and not is_former:
-        changes[Step.REMOVE_DUPLICATES] = f"remove {_format_channel_names(duplicates)}"
+        changes[AttachStep.REMOVE_DUPLICATES] = f"remove {_format_channel_names(duplicates)}"
     # Disable the server's scheduled events, which should run only on the source. An existing
     # replica that will never be promoted keeps its events, because they may be its own, such as
     # reporting jobs.
-    if has_events and not is_former and (wish.may_promote or channel is None):
-        changes[Step.DISABLE_EVENTS] = "disable its scheduled events, which belong at the source"
-    return Plan(
+    if has_events and not is_former and (wish.is_failover_candidate or channel is None):
+        changes[AttachStep.DISABLE_EVENTS] = (
+            "disable its scheduled events, which belong at the source"
+        )
+    return AttachPlan(
         changes=changes,
         name=name,
         channel=channel,
         duplicates=duplicates,
-        tls=wish.tls if channel else {**entry.tls, **wish.tls},
-        keeps_login=keeps_login,
-        drains=must_apply_relay_log_first(survey, channel),
+        tls=wish.tls_settings if channel else {**entry.tls, **wish.tls_settings},
+        keeps_replication_user=keeps_login,
+        applies_relay_log_first=must_apply_relay_log_first(survey, channel),
         notes=tuple(_list_operator_notes(survey, channel)),
     )
 
 
-def _is_former_source(survey: Survey, entry: Instance, channel: Channel | None) -> bool:
+def _is_former_source(
+    survey: AttachInspection, entry: DatabaseInstance, channel: Channel | None
+) -> bool:
     """Tell whether the server has been the source, and has not been a replica since."""
-    facts = survey.facts
+    facts = survey.server_state
     if entry.identity == facts.uuid and (entry.awaits_rejoin or entry.role == ROLE_FORMER_SOURCE):
         return True
-    return channel is None and facts.uuid in survey.relay.retired
+    return channel is None and facts.uuid in survey.relay_state.retired
 
 
 def _list_planned_changes(
-    facts: Facts,
+    facts: DatabaseServerFacts,
     channel: Channel | None,
     duplicates: Sequence[Channel],
     name: str,
     wish: AdoptionRequest,
-) -> Iterator[tuple[Step, str]]:
+) -> Iterator[tuple[AttachStep, str]]:
     if facts.semi_sync is not None and (facts.semi_sync.is_enabled or facts.persisted_semi_sync):
         yield (
-            Step.SEMI_SYNC_OFF,
+            AttachStep.SEMI_SYNC_OFF,
             (
                 "switch semi-sync off on this replica, so that its applier never waits for "
                 "acknowledgements"
             ),
         )
-    if not _stays_read_only(facts):
-        yield Step.READ_ONLY, "make it read-only"
+    if not _is_permanently_read_only(facts):
+        yield AttachStep.READ_ONLY, "make it read-only"
     if any(not each.link.is_stopped for each in duplicates):
         yield (
-            Step.STOP_DUPLICATES,
+            AttachStep.STOP_DUPLICATES,
             (
                 f"stop {_format_channel_names(duplicates)}, which "
                 "delivers the source's transactions "
@@ -173,18 +189,21 @@ def _list_planned_changes(
             ),
         )
     if channel is None:
-        yield Step.POINT, f"create {f'the channel {name!r}' if name else 'a channel'} to the relay"
+        yield (
+            AttachStep.POINT,
+            f"create {f'the channel {name!r}' if name else 'a channel'} to the relay",
+        )
     elif _needs_change_source(channel, wish):
         link = channel.link
         kept = [f"its delay of {link.delay} s"] if link.delay else []
         kept += ["its filters"] if link.filters else []
         keeping = f", and keep {' and '.join(kept)}" if kept else ""
-        yield Step.POINT, f"point its {channel.label} at the relay{keeping}"
+        yield AttachStep.POINT, f"point its {channel.label} at the relay{keeping}"
     elif channel.link.receives == "No" or not channel.link.applies:
-        yield Step.START, f"start its {channel.label}"
+        yield AttachStep.START, f"start its {channel.label}"
 
 
-def _stays_read_only(facts: Facts) -> bool:
+def _is_permanently_read_only(facts: DatabaseServerFacts) -> bool:
     if facts.dialect.is_mariadb:
         return "read_only" in facts.guards
     is_lasting = facts.persisted_guard == "ON" or not facts.dialect.can_persist
@@ -201,8 +220,8 @@ def _needs_change_source(channel: Channel, wish: AdoptionRequest) -> bool:
         return True
     link = channel.link
     is_broken = link.receives != "Yes" and bool(link.receive_error)
-    is_elsewhere = bool(wish.listeners) and link.address not in map(str, wish.listeners)
-    has_other_tls = not wish.tls.items() <= link.tls.items()
+    is_elsewhere = bool(wish.relay_addresses) and link.address not in map(str, wish.relay_addresses)
+    has_other_tls = not wish.tls_settings.items() <= link.tls.items()
     return is_broken or is_elsewhere or has_other_tls or not link.is_by_gtid
 
 
@@ -210,9 +229,9 @@ def _format_channel_names(channels: Sequence[Channel]) -> str:
     return " and ".join(f"its {each.label}" for each in channels)
 
 
-def _list_operator_notes(survey: Survey, channel: Channel | None) -> Iterator[str]:
-    address = survey.facts.address
-    for other in (each for each in survey.channels if each.origin is Origin.UNKNOWN):
+def _list_operator_notes(survey: AttachInspection, channel: Channel | None) -> Iterator[str]:
+    address = survey.server_state.address
+    for other in (each for each in survey.replication_channels if each.origin is Origin.UNKNOWN):
         yield (
             f"the {other.label} of {address} has received nothing so far, so its source is "
             "unknown and it was left unchanged. Remove that replication channel if it leads to a "

@@ -22,10 +22,10 @@ from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.procedures.shared.channels import identify_connected_server
 from kingbus.procedures.shared.observations import PROBE_CHANNEL
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import quoted
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
 from kingbus.source.choice.fitness import channel_connects_to
@@ -35,7 +35,7 @@ NEW_USER_RETRY_SECONDS: Final = 2.5
 """How long a refused replication login is retried, because a newly created relay user may not have
 reached every cluster node yet.
 """
-LOGIN_PROOF_SECONDS: Final = 1.5
+TEST_CONNECTION_SECONDS: Final = 1.5
 """If a test connection from a replica to the relay stays up this long without an error, the
 replica's user is assumed to have the privilege to replicate.
 """
@@ -44,16 +44,16 @@ _POLL_SECONDS: Final = 0.03
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Route:
+class RelayEndpoint:
     """How a server reaches the relay: the node's address, and the TLS settings to add to the
     channel's own settings.
     """
 
-    node: Address
-    tls: Mapping[str, str]
+    node_address: Address
+    tls_settings: Mapping[str, str]
 
 
-class Probe:
+class RelayLoginTest:
     """Tests that a database server can log in at the relay as a replica, before its replication is
     changed. All methods block, and raise KingbusError.
 
@@ -62,13 +62,17 @@ class Probe:
     """
 
     def __init__(
-        self, relay: Relay, *, user: tuple[str, Secret] | None, listeners: Sequence[Address]
+        self,
+        relay: PromotionRelayClient,
+        *,
+        user: tuple[str, Secret] | None,
+        listeners: Sequence[Address],
     ) -> None:
         self._relay = relay
         self._user = user
         self._listeners = listeners
 
-    def nodes(self) -> list[Address]:
+    def list_relay_addresses(self) -> list[Address]:
         """List the addresses at which a replica may reach the relay, the best first."""
         members = attachment.nodes_by_preference(self._relay.sources)
         nodes = [Address(host=each["host"], port=each["port"]) for each in members]
@@ -80,9 +84,13 @@ class Probe:
             )
         return list(self._listeners) or nodes
 
-    def prove(
-        self, server: Server, facts: Facts, link: ReplicaStatus | None, tls: Mapping[str, str]
-    ) -> Route:
+    def find_working_endpoint(
+        self,
+        server: Server,
+        facts: DatabaseServerFacts,
+        link: ReplicaStatus | None,
+        tls: Mapping[str, str],
+    ) -> RelayEndpoint:
         """Find a node at which the server can log in with the options of the channel `link`, plus
         the settings in `tls`.
 
@@ -95,20 +103,23 @@ class Probe:
         taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
         taken = taken if facts.dialect.is_mariadb else {}
         borrowed = "" if facts.has_one_channel else None
-        with self._login(facts) as login, receivers_paused(server, but=borrowed):
-            for node in self.nodes():
-                route = Route(node=node, tls=tls)
+        with self._test_credentials(facts) as login, receivers_paused(server, but=borrowed):
+            for node in self.list_relay_addresses():
+                route = RelayEndpoint(node_address=node, tls_settings=tls)
                 if (other := taken.get(str(node))) is not None:
                     if link is not None and other.name == link.name and self._is_at_relay(link):
                         # Skip the test login, because the server's replication channel already
                         # connects to this relay node, and a failed change can be rolled back.
-                        return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
+                        return RelayEndpoint(
+                            node_address=node,
+                            tls_settings={"SSL": "1", **tls} if link.lacks_tls else tls,
+                        )
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
                     continue
                 status = self._try_relay_login(server, facts, link, route, login)
                 if status.lacks_tls and not tls:
-                    route = Route(node=node, tls={"SSL": "1"})
+                    route = RelayEndpoint(node_address=node, tls_settings={"SSL": "1"})
                     status = self._try_relay_login(server, facts, link, route, login)
                 if not (failure := self._describe_login_failure(facts, status)):
                     return route
@@ -122,11 +133,11 @@ class Probe:
         return channel_connects_to(link, self._relay.state().own) and not link.cannot_connect
 
     @contextmanager
-    def _login(self, facts: Facts) -> Iterator[tuple[str, str]]:
+    def _test_credentials(self, facts: DatabaseServerFacts) -> Iterator[tuple[str, str]]:
         if self._user is not None:
             yield self._user[0], self._user[1].reveal()
             return
-        prefix, advice = relay_users.PROBE_USER_PREFIX, relay_users.REPLICA_USER_OPTION_HINT
+        prefix, advice = relay_users.PROBE_USER_PREFIX, relay_users.USE_EXISTING_USER_HINT
         login = self._relay.create_user(prefix, facts.server_id, otherwise=advice)
         try:
             yield login
@@ -138,9 +149,9 @@ class Probe:
     def _try_relay_login(
         self,
         server: Server,
-        facts: Facts,
+        facts: DatabaseServerFacts,
         link: ReplicaStatus | None,
-        route: Route,
+        route: RelayEndpoint,
         login: tuple[str, str],
     ) -> ReplicaStatus:
         """Make the server connect to the relay once as a replica, and return the resulting replica
@@ -151,7 +162,7 @@ class Probe:
         dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
         old = settings.read_channel_options(server, link.name) if link else {}
         options = old | settings.build_relay_options(
-            dialect, old, route.node, login, tls=route.tls, moves=False
+            dialect, old, route.node_address, login, tls=route.tls_settings, moves=False
         )
         options |= {"USE_GTID": "no"} if dialect.is_mariadb else {"AUTO_POSITION": "0"}
         options = {name: value for name, value in options.items() if value != "''"}
@@ -164,16 +175,16 @@ class Probe:
             return self._wait_for_login_result(server, facts, name)
         finally:
             if any(each.name == name for each in server.replica_status()):
-                server.perform(
+                server.execute_statements(
                     statements.detach_statements(dialect, [name]), seconds=STOP_REPLICA_SECONDS_MAX
                 )
 
     def _try_login_on_only_channel(
         self,
         server: Server,
-        facts: Facts,
+        facts: DatabaseServerFacts,
         link: ReplicaStatus,
-        route: Route,
+        route: RelayEndpoint,
         login: tuple[str, str],
     ) -> ReplicaStatus:
         """Try the login with the server's only channel, and point that channel back afterwards.
@@ -183,10 +194,10 @@ class Probe:
         dialect = facts.dialect
         old = settings.read_channel_options(server, "")
         new = settings.build_relay_options(
-            dialect, old, route.node, None, tls=route.tls, moves=False
+            dialect, old, route.node_address, None, tls=route.tls_settings, moves=False
         )
         new.pop("AUTO_POSITION", None)
-        stop, start = f"{dialect.stop} IO_THREAD", f"{dialect.start} IO_THREAD"
+        stop, start = f"{dialect.stop_replica_statement} IO_THREAD", f"{dialect.start} IO_THREAD"
         try:
             server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
             (stopped,) = server.replica_status()
@@ -202,13 +213,17 @@ class Probe:
             finally:
                 server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
                 server.ask(
-                    dialect.change_source(settings.restore_options(dialect, old, new, position))
+                    dialect.change_source(
+                        settings.build_rollback_options(dialect, old, new, position)
+                    )
                 )
         finally:
             if link.receives != "No":
                 server.ask(start)
 
-    def _wait_for_login_result(self, server: Server, facts: Facts, name: str) -> ReplicaStatus:
+    def _wait_for_login_result(
+        self, server: Server, facts: DatabaseServerFacts, name: str
+    ) -> ReplicaStatus:
         """Wait until the channel has logged in or has failed, and return its status."""
         began, logged_in_at = time.monotonic(), None
         while True:
@@ -222,12 +237,12 @@ class Probe:
             has_failed = link.receive_error and not (
                 is_retried and now < began + NEW_USER_RETRY_SECONDS
             )
-            is_accepted = logged_in_at is not None and now > logged_in_at + LOGIN_PROOF_SECONDS
+            is_accepted = logged_in_at is not None and now > logged_in_at + TEST_CONNECTION_SECONDS
             if has_failed or is_accepted or now > began + CONNECT_SECONDS_MAX:
                 return link
             time.sleep(_POLL_SECONDS)
 
-    def _describe_login_failure(self, facts: Facts, link: ReplicaStatus) -> str:
+    def _describe_login_failure(self, facts: DatabaseServerFacts, link: ReplicaStatus) -> str:
         """Return why a probe's status does not prove a login at this relay, or "" if the login is
         proven.
         """
@@ -247,7 +262,7 @@ def remove_leftover_probe_channel(server: Server) -> None:
     add` may have left on the server.
     """
     names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
-    server.perform(
+    server.execute_statements(
         statements.detach_statements(server.dialect(), names), seconds=STOP_REPLICA_SECONDS_MAX
     )
 

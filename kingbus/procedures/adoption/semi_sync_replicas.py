@@ -18,8 +18,8 @@ def acknowledges(server: Server) -> bool:
     """Tell whether a replica's I/O threads use semi-sync replication now, or are configured to use
     it when they start.
     """
-    values = server.named("VARIABLES LIKE 'rpl_semi_sync_%_enabled'")
-    values |= server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
+    values = server.show_global_values("VARIABLES LIKE 'rpl_semi_sync_%_enabled'")
+    values |= server.show_global_values("STATUS LIKE 'Rpl_semi_sync_%_status'")
     sides = ("rpl_semi_sync_replica_", "rpl_semi_sync_slave_")
     return any(name.startswith(sides) and value == "ON" for name, value in values.items())
 
@@ -45,7 +45,9 @@ def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None
     with ExitStack() as resume:
         for link in running:
             resume.callback(_restart_io_thread, server, link.name)
-            stop = dialect.statement_for_channel(dialect.stop, link.name, "IO_THREAD")
+            stop = dialect.statement_for_channel(
+                dialect.stop_replica_statement, link.name, "IO_THREAD"
+            )
             server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
         yield
 

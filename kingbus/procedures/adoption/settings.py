@@ -15,7 +15,7 @@ from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
 
-Options = dict[str, str]
+ChangeSourceOptions = dict[str, str]
 
 AUTO_FAILOVER_OPTION: Final = "CONNECTION_AUTO_FAILOVER"
 """The CHANGE REPLICATION SOURCE option with which a channel fails over between the nodes of its
@@ -55,11 +55,11 @@ _QUOTED_CONFIG_COLUMNS: Final = {
 }
 
 
-def read_channel_options(server: Server, name: str) -> Options:
+def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
     """Read the options of a channel, without its password. Empty if there is no such channel."""
     dialect = server.dialect()
-    for row in server.ask(dialect.status):
-        link = ReplicaStatus.of(row)
+    for row in server.ask(dialect.replica_status_statement):
+        link = ReplicaStatus.from_status_row(row)
         if link.name == name:
             break
     else:
@@ -72,7 +72,7 @@ def read_channel_options(server: Server, name: str) -> Options:
     # Read the replication channel's TLS certificate and key paths even if TLS is off, because
     # pointing the channel at the relay may switch TLS on.
     allowed = {column: "Yes" for column in row if column.endswith("_SSL_Allowed")}
-    options = tls_change_source_options(ReplicaStatus.of(row | allowed).tls) | {
+    options = tls_change_source_options(ReplicaStatus.from_status_row(row | allowed).tls) | {
         "SSL": str(int(bool(link.tls)))
     }
     options |= {
@@ -115,7 +115,7 @@ def build_relay_options(
     *,
     tls: Mapping[str, str],
     moves: bool,
-) -> Options:
+) -> ChangeSourceOptions:
     """Return the options that point a channel with the `old` options at a node of the relay.
 
     Without `login`, the channel keeps its user and password. `tls` is added to the channel's TLS
@@ -148,9 +148,9 @@ def build_relay_options(
     return options
 
 
-def restore_options(
+def build_rollback_options(
     dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
-) -> Options:
+) -> ChangeSourceOptions:
     """Return the options that revert the `new` options to the `old` values. A channel that
     replicates by file and position continues at `position`.
     """

@@ -8,27 +8,32 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, parse_gtid
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key, parse_gtid
 from kingbus.procedures.adoption.semi_sync_replicas import acknowledges
 from kingbus.procedures.contents import list_user_tables
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.rejoin.sets import split_mariadb_gtids
-from kingbus.procedures.shared.channels import Channel, History, Origin, choose_channel_for_source
+from kingbus.procedures.shared.channels import (
+    Channel,
+    Origin,
+    SourceLineage,
+    choose_channel_for_source,
+)
 from kingbus.procedures.shared.observations import RelayState
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.procedures.shared.sets import subtract_known_gtids
 from kingbus.procedures.shared.upstreams import (
     LOGIN_TIMEOUT_SECONDS,
     build_source_history,
     classify_replication_channels,
     executed_at,
-    place_of,
+    read_reported_host_and_port,
 )
 from kingbus.servers.errors import ServerError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.statements.statement import Table
 
 RELAY_CATCH_UP_SECONDS_MAX: Final = 5.0
@@ -39,47 +44,55 @@ _POLL_SECONDS: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Survey:
+class AttachInspection:
     """The observed state of a server, its replication channels and the relay, read in this order.
 
-    `foreign` are the server's transactions that neither the relay nor its source has. `purged` are
-    the transactions that the relay can no longer send. The sets of tables are None if they were not
-    needed or could not be read.
+    `foreign` are the server's transactions that neither the relay nor its source has.
+    `relay_purged_gtids` are the transactions that the relay can no longer send. The sets of tables
+    are None if they were not needed or could not be read.
     """
 
-    facts: Facts
-    relay: RelayState
-    history: History
-    channels: tuple[Channel, ...] = ()
+    server_state: DatabaseServerFacts
+    relay_state: RelayState
+    source_history: SourceLineage
+    replication_channels: tuple[Channel, ...] = ()
     foreign: GtidSet = field(default_factory=GtidSet)
-    purged: GtidSet = field(default_factory=GtidSet)
-    position: Position | None = None
+    relay_purged_gtids: GtidSet = field(default_factory=GtidSet)
+    resume_gtid_position: MariadbGtidPosition | None = None
     """On MariaDB, the GTID position from which the server would continue. None if the position is
     known only after the relay log has been applied.
     """
     acknowledges: bool = False
     """Whether the server is a semi-sync replica."""
-    is_strict: bool = False
+    has_gtid_strict_mode: bool = False
     """MariaDB: whether `gtid_strict_mode` is on."""
     tables: frozenset[Table] | None = None
     source_tables: frozenset[Table] | None = None
 
 
-class Surveyor:
+class AttachInspector:
     """Reads the state of a database server, of its replication channels and of the relay, before
     `kingbus instance add` attaches the server. All methods block and raise KingbusError.
     """
 
-    def __init__(self, member: Member, relay: Relay, account: Account, channel: str) -> None:
+    def __init__(
+        self,
+        member: ClusterConnection,
+        relay: PromotionRelayClient,
+        account: OperatorAccount,
+        channel: str,
+    ) -> None:
         self._member = member
         self._relay = relay
         self._account = account
         self._channel = channel
 
-    def survey(self, server: Server) -> Survey:
+    def inspect_server(self, server: Server) -> AttachInspection:
         facts, executed = look(server), executed_at(server)
         relay = self._relay.state()
-        with closing(self._account.at(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)) as source:
+        with closing(
+            self._account.create_server_connection(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)
+        ) as source:
             has_source, known, place = self._read_source_gtids(source, relay)
             history = build_source_history(relay, known, place)
             channels = tuple(classify_replication_channels(server, facts, self._account, history))
@@ -89,61 +102,71 @@ class Surveyor:
                 with suppress(ServerError):
                     source_tables = frozenset(list_user_tables(source))
         kept, position = choose_channel_for_source(facts, channels), None
-        had = facts.executed.union(kept.seen) if kept else facts.executed.copy()
+        had = facts.executed.union(kept.received_gtids) if kept else facts.executed.copy()
         if facts.dialect.is_mariadb:
-            position = self.position(server, kept.link if kept else None, known)
+            position = self.find_resume_position(server, kept.link if kept else None, known)
             had.update(GtidSet.parse(str(position or "")))
         # The server may have received transactions from the source a moment before the relay, so
         # wait for the relay.
-        relay = self._wait_until_relay_has_gtids(facts, had.only(known.uuids()), relay)
+        relay = self._wait_until_relay_has_gtids(facts, had.filter_by_uuids(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
         purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
-        known = known.union(relay.executed.subtract(relay.given_up))
+        known = known.union(relay.executed.subtract(relay.accepted_lost_gtids))
         is_mariadb = facts.dialect.is_mariadb
         foreign = executed.subtract(known)
         if is_mariadb:
             server_id = facts.server_id
             foreign = split_mariadb_gtids(
                 executed, known, purged=relay.purged, server_id=server_id
-            ).own
-        return Survey(
-            facts=facts,
-            relay=relay,
-            history=replace(history, gtids=known),
-            channels=channels,
+            ).unreplicated_gtids
+        return AttachInspection(
+            server_state=facts,
+            relay_state=relay,
+            source_history=replace(history, source_gtids=known),
+            replication_channels=channels,
             foreign=foreign,
-            purged=purged,
-            position=position,
+            relay_purged_gtids=purged,
+            resume_gtid_position=position,
             acknowledges=acknowledges(server),
-            is_strict=is_mariadb and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
+            has_gtid_strict_mode=is_mariadb
+            and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
             tables=frozenset(list_user_tables(server)) if source_tables is not None else None,
             source_tables=source_tables,
         )
 
-    def update_survey_position(self, survey: Survey, position: Position) -> Survey:
+    def update_survey_position(
+        self, survey: AttachInspection, position: MariadbGtidPosition
+    ) -> AttachInspection:
         """Return the survey updated to the GTID position at which a MariaDB replica has stopped
         since.
         """
         relay = self._wait_until_relay_has_gtids(
-            survey.facts,
-            GtidSet.parse(str(position)).only(survey.history.gtids.uuids()),
+            survey.server_state,
+            GtidSet.parse(str(position)).filter_by_uuids(
+                survey.source_history.source_gtids.uuids()
+            ),
             self._relay.state(),
         )
-        history = replace(survey.history, gtids=survey.history.gtids.union(relay.executed))
-        return replace(survey, position=position, relay=relay, history=history)
+        history = replace(
+            survey.source_history,
+            source_gtids=survey.source_history.source_gtids.union(relay.executed),
+        )
+        return replace(
+            survey, resume_gtid_position=position, relay_state=relay, source_history=history
+        )
 
     def _read_source_gtids(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
         """Return whether the source answers, the union of its GTIDs and the relay's, and the
         source's own host name and port.
         """
-        known = relay.executed.subtract(relay.given_up)
+        known = relay.executed.subtract(relay.accepted_lost_gtids)
         try:
-            return True, known.union(executed_at(source)), place_of(source)
+            return True, known.union(executed_at(source)), read_reported_host_and_port(source)
         except ServerError:
             return False, known, ""
 
     def _wait_until_relay_has_gtids(
-        self, facts: Facts, gtids: GtidSet, relay: RelayState
+        self, facts: DatabaseServerFacts, gtids: GtidSet, relay: RelayState
     ) -> RelayState:
         """Wait up to `RELAY_CATCH_UP_SECONDS_MAX` for the relay to receive `gtids` from its source,
         and return the relay's latest state.
@@ -156,10 +179,11 @@ class Surveyor:
             relay = self._relay.state()
         return relay
 
-    def position(
+    def find_resume_position(
         self, server: Server, link: ReplicaStatus | None, known: GtidSet
-    ) -> Position | None:
-        """Find the GTID position from which a MariaDB server must continue; see `Survey.position`.
+    ) -> MariadbGtidPosition | None:
+        """Find the GTID position from which a MariaDB server must continue; see
+        `AttachInspection.resume_gtid_position`.
 
         `link` is the server's channel for the source's transactions, if it has such a channel.
         """
@@ -169,8 +193,8 @@ class Surveyor:
         return with_log if link is None or link.counts_own_writes else applied
 
     def _convert_file_position_to_gtid(
-        self, link: ReplicaStatus, applied: Position, known: GtidSet
-    ) -> Position | None:
+        self, link: ReplicaStatus, applied: MariadbGtidPosition, known: GtidSet
+    ) -> MariadbGtidPosition | None:
         """Ask a channel's upstream server to convert the channel's file position to a GTID
         position.
 
@@ -179,18 +203,22 @@ class Surveyor:
         """
         with (
             suppress(ServerError),
-            closing(self._account.at(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as upstream,
+            closing(
+                self._account.create_server_connection(link.address, seconds=LOGIN_TIMEOUT_SECONDS)
+            ) as upstream,
         ):
             query = "SELECT BINLOG_GTID_POS(%s, %s), @@GLOBAL.server_id"
             found, server_id = upstream.rows(query, link.executed_until, seconds=60.0)[0]
             if found is not None and link.source_id in {0, server_id}:
-                domains = Position.of(known).last
+                domains = MariadbGtidPosition.from_gtid_set(known).last
                 others = {d: end for d, end in applied.last.items() if d not in domains}
-                return Position({**Position.parse(found).last, **others})
+                return MariadbGtidPosition({**MariadbGtidPosition.parse(found).last, **others})
         return None
 
 
-def _read_mariadb_gtid_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
+def _read_mariadb_gtid_positions(
+    server: Server, known: GtidSet
+) -> tuple[MariadbGtidPosition, MariadbGtidPosition]:
     """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
 
     A former primary or a restored backup has more in its binary log than it has applied. Only the
@@ -203,4 +231,6 @@ def _read_mariadb_gtid_positions(server: Server, known: GtidSet) -> tuple[Positi
         if (gtid := parse_gtid(text))
         and known.contains_gtid(make_domain_server_key(*gtid[:2]), "", gtid[2])
     ]
-    return Position.parse(applied), Position.parse(",".join([applied, *logged]))
+    return MariadbGtidPosition.parse(applied), MariadbGtidPosition.parse(
+        ",".join([applied, *logged])
+    )

@@ -10,8 +10,8 @@ from collections import deque
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
-from kingbus.servers.facts import Facts
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.servers.facts import DatabaseServerFacts
 
 APPLY_RATE_WINDOW_SECONDS: Final = 5.0
 """The length of the window over which a lagging replica's rate of applying transactions is
@@ -19,13 +19,13 @@ measured.
 """
 
 
-class Backlog:
+class CatchUpTimeEstimator:
     """Measures the apply rate of one replica over successive polls."""
 
     def __init__(self) -> None:
         self._applied: deque[tuple[float, int]] = deque()
 
-    def seconds(self, facts: Facts, now: float) -> int:
+    def estimate_catch_up_seconds(self, facts: DatabaseServerFacts, now: float) -> int:
         """Record a poll of the replica, and estimate the seconds needed to apply its backlog.
         Return 0 if there is no backlog or no measured rate yet.
         """
@@ -45,7 +45,7 @@ class Backlog:
         return round(waiting * (now - since) / (applied - before))
 
 
-def _count_transactions(facts: Facts, gtids: GtidSet) -> int:
+def _count_transactions(facts: DatabaseServerFacts, gtids: GtidSet) -> int:
     if facts.dialect.is_mariadb:
-        return sum(number for _, number in Position.of(gtids).last.values())
+        return sum(number for _, number in MariadbGtidPosition.from_gtid_set(gtids).last.values())
     return gtids.count()

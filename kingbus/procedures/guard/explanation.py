@@ -11,9 +11,9 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ExplainChoice
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 
-RESEND_INTERVAL_SECONDS: Final = 1.0
+REASONS_RESEND_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 30.0
 """The timeout for sending the reasons. It is long because a timeout could make the API client,
 which the promotion shares, switch to another member.
@@ -21,7 +21,9 @@ which the promotion shares, switch to another member.
 
 
 @contextmanager
-def reporting_candidate_choice(member: Member, channel: str, body: ExplainChoice) -> Iterator[None]:
+def reporting_candidate_choice(
+    member: ClusterConnection, channel: str, body: ExplainChoice
+) -> Iterator[None]:
     """During an automatic failover, tell the cluster's leader why this replica was chosen for
     promotion. A background thread sends the reasons every second while the block runs, and once
     afterwards.
@@ -33,7 +35,7 @@ def reporting_candidate_choice(member: Member, channel: str, body: ExplainChoice
 
     def repeat() -> None:
         while _send_choice_reasons(member, channel, body):
-            if ended.wait(RESEND_INTERVAL_SECONDS):
+            if ended.wait(REASONS_RESEND_SECONDS):
                 _send_choice_reasons(member, channel, body)
                 return
 
@@ -44,7 +46,7 @@ def reporting_candidate_choice(member: Member, channel: str, body: ExplainChoice
         ended.set()
 
 
-def _send_choice_reasons(member: Member, channel: str, body: ExplainChoice) -> bool:
+def _send_choice_reasons(member: ClusterConnection, channel: str, body: ExplainChoice) -> bool:
     """Send the reasons for choosing a failover candidate to the cluster once. Return False if the
     node or the leader runs a version that does not accept them.
     """

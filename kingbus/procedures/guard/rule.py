@@ -1,9 +1,9 @@
 """The decision rules of the failover guard (`kingbus source guard`). This module does no I/O.
 
-`decide` determines whether to promote a replica, and `tend` determines how to keep each database
-server in its recorded role. The first rule that matches wins. The procedure that carries out a
-decision checks everything again, and the cluster's leader refuses an automatic promotion unless the
-source is unreachable and the relay has all its confirmed commits.
+`decide_failover` determines whether to promote a replica, and `decide_server_action` determines how
+to keep each database server in its recorded role. The first rule that matches wins. The procedure
+that carries out a decision checks everything again, and the cluster's leader refuses an automatic
+promotion unless the source is unreachable and the relay has all its confirmed commits.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,24 +14,28 @@ from typing import Final
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.shared import read_only, relay_users
 from kingbus.procedures.shared.sets import subtract_known_gtids
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import unsafe_settings
-from kingbus.source.choice.fitness import Judgement, channel_connects_to, rank_for_failover
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    channel_connects_to,
+    rank_for_failover,
+)
 from kingbus.state.choice import count_gtids_of_other_servers
-from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
     PROMOTION_CALLING_OFF,
     PROMOTION_SWITCHED,
-    cool_down_text,
+    format_cool_down_message,
 )
 
-BACKLOG_SECONDS_MAX: Final = 30
+READY_BACKLOG_SECONDS_MAX: Final = 30
 
 
-class Do(Enum):
+class GuardAction(Enum):
     WATCH = auto()
     PROMOTE = auto()
     CALL_OFF = auto()
@@ -51,18 +55,19 @@ class Do(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """The failover guard's decision on whether to replace the source. `target` is the address of
-    the replica to promote, and `why` explains why an unreachable source is not being replaced.
+    """The failover guard's decision on whether to replace the source. `candidate_address` is the
+    address of the replica to promote, and `obstacle` explains why an unreachable source is not
+    being replaced.
     """
 
-    do: Do
-    target: str = ""
-    why: str = ""
+    action: GuardAction
+    candidate_address: str = ""
+    obstacle: str = ""
 
 
-def decide(
+def decide_failover(
     view: GuardViewData,
-    judgements: Sequence[Judgement],
+    judgements: Sequence[PromotionAssessment],
     *,
     cool_down: float,
     is_patient: bool = False,
@@ -74,38 +79,39 @@ def decide(
     record = view["promotion"]
     state, begun = (record["state"], record["candidate"]) if record else ("", "")
     is_lost = view["reach"] == "lost"
-    fit, obstacle = choose(view, judgements, cool_down=cool_down)
+    fit, obstacle = rank_promotable_replicas(view, judgements, cool_down=cool_down)
     ready = [address for address in fit if address not in failed]
 
     if view.get("maintenance_until"):
-        return Action(Do.WATCH, why=obstacle if is_lost else "")
+        return Action(GuardAction.WATCH, obstacle=obstacle if is_lost else "")
     if state == PROMOTION_SWITCHED and not is_lost and begun not in failed:
-        return Action(Do.PROMOTE, begun)
+        return Action(GuardAction.PROMOTE, begun)
     # The relay has already switched to a new source, but that server has died or cannot be made
     # writable. Promote the next best replica instead.
     if state == PROMOTION_SWITCHED and ready:
-        return Action(Do.PROMOTE, ready[0])
+        return Action(GuardAction.PROMOTE, ready[0])
     if state == PROMOTION_BEGUN and is_lost and begun in ready:
-        return Action(Do.PROMOTE, begun)
+        return Action(GuardAction.PROMOTE, begun)
     if state == PROMOTION_CALLING_OFF or (state == PROMOTION_BEGUN and view["reach"] != "unknown"):
         # Cancel the promotion that somebody began and did not finish. The cancellation is refused
         # if another process is still running that promotion.
-        return Action(Do.CALL_OFF)
+        return Action(GuardAction.CALL_OFF)
     if not is_lost:
-        return Action(Do.WATCH)
+        return Action(GuardAction.WATCH)
     if not ready:
-        return Action(Do.WATCH, why=obstacle)
+        return Action(GuardAction.WATCH, obstacle=obstacle)
     if is_patient and not view.get("lost_commits"):
         return Action(
-            Do.WATCH,
-            why="waiting for the time given with --patience, because the unreachable source may "
+            GuardAction.WATCH,
+            obstacle="waiting for the time given with --patience, "
+            "because the unreachable source may "
             "still return",
         )
-    return Action(Do.PROMOTE, ready[0])
+    return Action(GuardAction.PROMOTE, ready[0])
 
 
-def choose(
-    view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
+def rank_promotable_replicas(
+    view: GuardViewData, judgements: Sequence[PromotionAssessment], *, cool_down: float
 ) -> tuple[list[str], str]:
     """Return the addresses of the replicas that could be promoted to source now, the best first,
     and an empty string. If there are none, return an empty list and the reason.
@@ -114,16 +120,16 @@ def choose(
     if view["obstacle"]:
         return [], view["obstacle"]
     if since is not None and since < cool_down:
-        return [], cool_down_text(cool_down)
+        return [], format_cool_down_message(cool_down)
     others = rank_for_failover([each for each in judgements if each.address != view["source"]])
     if fit := [each.address for each in others if each.is_promotable]:
         return fit, ""
     alone = "the only candidate is the source (`kingbus instance add HOST:PORT --as USER`)"
-    return [], "; ".join(map(_reason, others)) or alone
+    return [], "; ".join(map(_describe_unfit_candidate, others)) or alone
 
 
-def readiness(
-    view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
+def assess_failover_readiness(
+    view: GuardViewData, judgements: Sequence[PromotionAssessment], *, cool_down: float
 ) -> tuple[str, str]:
     """Return the address of the replica that could replace the source at once, and an empty string.
     If there is no such replica, return an empty address and the reason.
@@ -131,28 +137,29 @@ def readiness(
     A replica with a long backlog of unapplied transactions does not count as ready, although it is
     still promoted if the source dies.
     """
-    fit, why = choose(view, judgements, cool_down=cool_down)
+    fit, why = rank_promotable_replicas(view, judgements, cool_down=cool_down)
     best = next((each for each in judgements if fit and each.address == fit[0]), None)
-    if best is not None and (best.seconds_behind or 0) > BACKLOG_SECONDS_MAX:
+    if best is not None and (best.seconds_behind or 0) > READY_BACKLOG_SECONDS_MAX:
         return "", (
-            f"{best.address} would first need over {BACKLOG_SECONDS_MAX} s for its backlog of "
+            f"{best.address} would first need over "
+            f"{READY_BACKLOG_SECONDS_MAX} s for its backlog of "
             "unapplied transactions"
         )
     return fit[0] if fit else "", why
 
 
-def _reason(found: Judgement) -> str:
+def _describe_unfit_candidate(found: PromotionAssessment) -> str:
     reason = found.reason if found.address in found.reason else f"{found.address}: {found.reason}"
     return f"{reason} ({found.hint})" if found.hint else reason
 
 
-def tend(
+def decide_server_action(
     view: GuardViewData,
-    entry: Instance,
-    facts: Facts,
+    entry: DatabaseInstance,
+    facts: DatabaseServerFacts,
     ours: frozenset[str],
-    before: Facts | None = None,
-) -> Do:
+    before: DatabaseServerFacts | None = None,
+) -> GuardAction:
     """Decide what the failover guard must do to keep one database server in its recorded role, such
     as making a restarted replica read-only again.
 
@@ -163,20 +170,24 @@ def tend(
     # Take no action if the server's UUID differs from the recorded UUID, because a different
     # database server now answers at this address.
     if entry.identity not in {"", facts.uuid}:
-        return Do.WATCH
+        return GuardAction.WATCH
     if entry.role == ROLE_SEEDING or entry.is_wiped or facts.is_in_group:
-        return Do.WATCH
+        return GuardAction.WATCH
     is_promoting = record is not None and record["state"] in OPEN
     if record and is_promoting and entry.address in {view["source"], record["candidate"]}:
-        return Do.WATCH
+        return GuardAction.WATCH
     if entry.role == ROLE_SOURCE:
-        do = _decide_for_source(view, entry, facts) if entry.address == view["source"] else Do.WATCH
+        do = (
+            _decide_action_at_source(view, entry, facts)
+            if entry.address == view["source"]
+            else GuardAction.WATCH
+        )
     elif entry.awaits_rejoin and not entry.held:
-        do = _decide_for_lost_source(entry, facts)
+        do = _decide_for_replaced_source(entry, facts)
     elif before is not None and _were_gtids_reset(before, facts):
-        do = Do.NOTE_WIPE
+        do = GuardAction.NOTE_WIPE
     elif facts.loading:
-        do = Do.WATCH
+        do = GuardAction.WATCH
     else:
         do = _decide_for_replica(entry, facts, ours)
         # Point a replica at another relay node only while the source is healthy, so that this work
@@ -185,43 +196,53 @@ def tend(
         links = [
             link for link in list_unreachable_channels(facts) if link.address != view["source"]
         ]
-        if do is Do.WATCH and may_move and any(channel_connects_to(link, ours) for link in links):
-            do = Do.MOVE
-    if view.get("maintenance_until") and do not in {Do.NOTE_START, Do.NOTE_WIPE}:
-        return Do.WATCH
+        if (
+            do is GuardAction.WATCH
+            and may_move
+            and any(channel_connects_to(link, ours) for link in links)
+        ):
+            do = GuardAction.MOVE
+    if view.get("maintenance_until") and do not in {GuardAction.NOTE_START, GuardAction.NOTE_WIPE}:
+        return GuardAction.WATCH
     return do
 
 
-def _decide_for_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
+def _decide_action_at_source(
+    view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
+) -> GuardAction:
     if view.get("lost_commits"):
         is_reloaded = facts.loading or facts.executed == facts.purged
         is_allowed = "read_only" in facts.set_by_hand or not view["semi_sync"]
-        return Do.FENCE if facts.is_writable and not (is_reloaded or is_allowed) else Do.WATCH
+        return (
+            GuardAction.FENCE
+            if facts.is_writable and not (is_reloaded or is_allowed)
+            else GuardAction.WATCH
+        )
     is_new_start = facts.started != entry.started
     if not (is_new_start or entry.awaits_opening) or _is_standby(view, facts):
-        return Do.WATCH
+        return GuardAction.WATCH
     # Do not change the semi-sync settings of a source that is already writable when the failover
     # guard first sees it, because applications are using that server.
     is_found_in_use = facts.is_writable and not entry.started
     if view.get("semi_sync") and not is_found_in_use and _needs_semi_sync(facts):
-        return Do.PROTECT
+        return GuardAction.PROTECT
     # Keep a restarted source read-only until the relay replicates from it again. Only then has the
     # relay verified that the source lost no commits in the restart.
     if view["reach"] != "heard":
-        return Do.WATCH
+        return GuardAction.WATCH
     if facts.is_writable or read_only.is_read_only_by_operator(entry, facts):
-        return Do.NOTE_START if is_new_start else Do.WATCH
+        return GuardAction.NOTE_START if is_new_start else GuardAction.WATCH
     # Keep the source read-only if it may have lost rows in a crash, which can happen even though
     # its GTID set is complete.
     if entry.suspect:
-        return Do.WATCH
+        return GuardAction.WATCH
     # Make the source writable only if the cluster's leader reports whether semi-sync is required. A
     # leader that runs kingbus 0.3.0 does not report that.
     is_told = "semi_sync" in view
-    return Do.OPEN if is_told and not facts.loading else Do.WATCH
+    return GuardAction.OPEN if is_told and not facts.loading else GuardAction.WATCH
 
 
-def _is_standby(view: GuardViewData, facts: Facts) -> bool:
+def _is_standby(view: GuardViewData, facts: DatabaseServerFacts) -> bool:
     """Tell whether the server that the relay reads from is itself a read-only replica of another
     server. The failover guard must not make such a server writable.
     """
@@ -236,20 +257,22 @@ def _is_standby(view: GuardViewData, facts: Facts) -> bool:
     return evidence == "standby" or bool(facts.links)
 
 
-def _decide_for_lost_source(entry: Instance, facts: Facts) -> Do:
+def _decide_for_replaced_source(entry: DatabaseInstance, facts: DatabaseServerFacts) -> GuardAction:
     if entry.started not in {0, facts.started}:
         # If the former source has restarted with an empty GTID set, its data was wiped. Undoing its
         # unreplicated transactions (a rewind) also empties the set briefly, but a rewind records
         # the server's start time first, and so never gets here.
-        return Do.REJOIN if facts.executed else Do.NOTE_WIPE
+        return GuardAction.REJOIN if facts.executed else GuardAction.NOTE_WIPE
     # A session that writes to a former source normally counts as a data import, and delays
     # reattaching the server as a replica. If the server is writable and still has its binary log,
     # the writer is probably an application, so make the server read-only at once.
     is_in_use = facts.loading and facts.is_writable and facts.executed != facts.purged
-    return Do.FENCE if is_in_use else Do.REJOIN
+    return GuardAction.FENCE if is_in_use else GuardAction.REJOIN
 
 
-def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
+def _decide_for_replica(
+    entry: DatabaseInstance, facts: DatabaseServerFacts, ours: frozenset[str]
+) -> GuardAction:
     """Choose the failover guard's next action for a replica, or for a former source that is not
     reattached as a replica automatically.
     """
@@ -258,24 +281,24 @@ def _decide_for_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> 
     has_restarted = entry.started not in {0, facts.started}
     if not links and not is_former:
         is_empty = not count_gtids_of_other_servers(facts.uuid, facts.executed)
-        return Do.NOTE_WIPE if has_restarted and is_empty else Do.WATCH
+        return GuardAction.NOTE_WIPE if has_restarted and is_empty else GuardAction.WATCH
     if has_restarted and facts.is_writable and "read_only" not in facts.set_by_hand:
-        return Do.FENCE
+        return GuardAction.FENCE
     if links and not entry.held:
         # Reattach a replica that has source-side semi-sync enabled, because its applier waits for
         # acknowledgements that nobody sends. The setting comes from an option file written for a
         # source, or from a cancelled promotion that could not reach this server.
         if facts.semi_sync and facts.semi_sync.lacks_semi_sync_replicas:
-            return Do.REJOIN
+            return GuardAction.REJOIN
         if has_restarted and all(link.is_stopped for link in links):
-            return Do.REJOIN
+            return GuardAction.REJOIN
         refused = [link.user for link in links if link.is_login_refused and link.applies]
-        if any(relay_users.is_created(user, facts.server_id) for user in refused):
-            return Do.REJOIN
-    return Do.WATCH if facts.started == entry.started else Do.NOTE_START
+        if any(relay_users.is_generated_replica_user(user, facts.server_id) for user in refused):
+            return GuardAction.REJOIN
+    return GuardAction.WATCH if facts.started == entry.started else GuardAction.NOTE_START
 
 
-def list_unreachable_channels(facts: Facts) -> list[ReplicaStatus]:
+def list_unreachable_channels(facts: DatabaseServerFacts) -> list[ReplicaStatus]:
     """List the running channels that cannot reach their only source address, and can safely be
     moved to another node now.
     """
@@ -290,7 +313,7 @@ def list_unreachable_channels(facts: Facts) -> list[ReplicaStatus]:
     ]
 
 
-def _were_gtids_reset(before: Facts, facts: Facts) -> bool:
+def _were_gtids_reset(before: DatabaseServerFacts, facts: DatabaseServerFacts) -> bool:
     """Return whether a running server's GTIDs were reset or set by hand, as happens when a dump is
     loaded.
     """
@@ -311,12 +334,12 @@ def _were_gtids_reset(before: Facts, facts: Facts) -> bool:
     return is_stopped and is_set and "super_read_only" not in facts.guards
 
 
-def _needs_semi_sync(facts: Facts) -> bool:
+def _needs_semi_sync(facts: DatabaseServerFacts) -> bool:
     if (semi_sync := facts.semi_sync) is None:
         return True
     if not semi_sync.is_enabled:
         is_off_by_hand = (
-            semi_sync.variable("enabled") in facts.set_by_hand | facts.persisted_semi_sync
+            semi_sync.variable_name_for("enabled") in facts.set_by_hand | facts.persisted_semi_sync
         )
         return not is_off_by_hand
     return any(unsafe_settings(semi_sync, is_in_group=False))

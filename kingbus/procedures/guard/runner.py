@@ -16,26 +16,26 @@ from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.explanation import reporting_candidate_choice
-from kingbus.procedures.guard.rule import Action, Do
-from kingbus.procedures.guard.steps import GuardStepExecutor, is_recorded
+from kingbus.procedures.guard.rule import Action, GuardAction
+from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, Watcher
-from kingbus.procedures.member import Member, should_retry
+from kingbus.procedures.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
+from kingbus.procedures.member import ClusterConnection, should_retry
 from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.servers.login_policy import UnapprovedAddressError
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.reasons import explain_candidate_choice
-from kingbus.state.approvals import format_approve_command
-from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, Instance
+from kingbus.state.approvals import format_approve_address_command
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
 from kingbus.texts import escape_and_truncate, without_backticks
 
-REPORT_SECONDS: Final = 0.2
+LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
 ANSWER_SECONDS_MAX: Final = 3.0
-RETRY_SECONDS: Final = 5.0
+PROMOTION_RETRY_SECONDS: Final = 5.0
 """The pause before a candidate whose promotion has failed is tried again."""
 _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
@@ -44,21 +44,21 @@ _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 class GuardOptions:
     """The settings of the failover guard (`kingbus source guard`).
 
-    `promotion` and `rejoin` are option templates, into which the guard fills the address of the
-    server concerned. `candidates` lists the replicas that may be promoted; if it is empty, the
-    cluster's list of database servers decides.
+    `promotion_options` and `rejoin_options` are option templates, into which the guard fills the
+    address of the server concerned. `candidates` lists the replicas that may be promoted; if it is
+    empty, the cluster's list of database servers decides.
     """
 
     name: str
     candidates: Sequence[str]
-    cool_down: float
-    patience: float = 0.0
-    promotion: PromotionOptions
-    rejoin: RejoinOptions
-    promoted: Callable[[str], None] = lambda _address: None
+    cool_down_seconds: float
+    failover_delay_seconds: float = 0.0
+    promotion_options: PromotionOptions
+    rejoin_options: RejoinOptions
+    after_promotion_hook: Callable[[str], None] = lambda _address: None
 
 
-class Guard:
+class FailoverGuard:
     """Watches the database servers of one replication channel, and promotes a replica when the
     source becomes unreachable.
 
@@ -67,22 +67,22 @@ class Guard:
     """
 
     def __init__(
-        self, member: Member, options: GuardOptions, report: Callable[[str], None]
+        self, member: ClusterConnection, options: GuardOptions, report: Callable[[str], None]
     ) -> None:
         self._member = member
         self._report = report
-        account, self._channel = options.promotion.account, options.rejoin.channel
+        account, self._channel = options.promotion_options.account, options.rejoin_options.channel
         # Add an address check to the MySQL account that the failover guard uses for every login.
         # The password is then never sent to an address that no administrator has approved.
         policy = replace(account.policy, check_address=self._check_address)
         self._account = replace(account, policy=policy)
         self._options = replace(
             options,
-            promotion=replace(options.promotion, account=self._account),
-            rejoin=replace(options.rejoin, account=self._account),
+            promotion_options=replace(options.promotion_options, account=self._account),
+            rejoin_options=replace(options.rejoin_options, account=self._account),
         )
-        self._watchers: dict[str, Watcher] = {}
-        self._testimony = SemiSyncEvidenceFile(options.rejoin.save_to, self._channel)
+        self._watchers: dict[str, ServerWatcher] = {}
+        self._testimony = SemiSyncEvidenceFile(options.rejoin_options.save_to, self._channel)
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
@@ -107,8 +107,8 @@ class Guard:
         """
         try:
             while self._crash is None:
-                self._turn()
-                time.sleep(REPORT_SECONDS)
+                self._run_iteration()
+                time.sleep(LEADER_REPORT_INTERVAL_SECONDS)
         except KeyboardInterrupt:
             self._announce_guard_shutdown()
         else:
@@ -116,13 +116,13 @@ class Guard:
         finally:
             self._ended.set()
 
-    def _turn(self) -> None:
+    def _run_iteration(self) -> None:
         try:
             view = self._add_unsafe_commits_obstacle(
-                self._add_unapproved_source_obstacle(self._ask())
+                self._block_if_source_unapproved(self._exchange_state_with_leader())
             )
-            self._follow(view)
-            self._say("relay", "")
+            self._adopt_cluster_state(view)
+            self._report_if_changed("relay", "")
             candidate, why = self._assess_failover_readiness(view)
             ready = (
                 f"would not fail over: {without_backticks(why)}"
@@ -130,7 +130,7 @@ class Guard:
                 else f"would promote {candidate}"
             )
             source = f"the source is {view['source']}; " if view["source"] else ""
-            self._say("readiness", source + ready)
+            self._report_if_changed("readiness", source + ready)
             if not view["is_guarded"]:
                 # Tell the cluster that a failover guard is running. A failure is ignored here,
                 # because the leader reports the same cause as an obstacle to failover.
@@ -138,34 +138,37 @@ class Guard:
                     self._set_guard_expected(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
             judgements = self._judge_candidates(view)
-            action = rule.decide(
+            action = rule.decide_failover(
                 view,
                 judgements,
-                cool_down=self._options.cool_down,
-                is_patient=self._seconds_since_source_lost(view) < self._options.patience,
+                cool_down=self._options.cool_down_seconds,
+                is_patient=self._seconds_since_source_lost(view)
+                < self._options.failover_delay_seconds,
                 failed=failed,
             )
             self._idle_until = time.monotonic() + ANSWER_SECONDS_MAX
-            if action.do is Do.PROMOTE and action.target != view["source"]:
-                reasons = self._build_choice_explanation(action.target, view, judgements, failed)
+            if action.action is GuardAction.PROMOTE and action.candidate_address != view["source"]:
+                reasons = self._build_choice_explanation(
+                    action.candidate_address, view, judgements, failed
+                )
                 with reporting_candidate_choice(self._member, self._channel, reasons):
-                    self._perform(action, view)
+                    self._perform_failover_decision(action, view)
             else:
-                self._perform(action, view)
+                self._perform_failover_decision(action, view)
         except ConcurrentPromotionError as error:
-            self._say("action", str(error))
+            self._report_if_changed("action", str(error))
         except AdminApiError as error:
             if self._view is None and error.status in _REJECTED_HTTP_STATUSES:
                 raise
             # Restart the timer of the source's outage, because the source may return while this
             # guard cannot reach the relay.
             self._lost = None
-            self._say("relay", f"the relay: {error.explain()}")
+            self._report_if_changed("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
             if error.status in _REJECTED_HTTP_STATUSES or not should_retry(self._member, error):
                 time.sleep(POLL_INTERVAL_SECONDS)
         except KingbusError as error:
-            self._say("action", error.explain())
+            self._report_if_changed("action", error.explain())
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _check_address(self, address: str) -> None:
@@ -176,7 +179,7 @@ class Guard:
             raise UnapprovedAddressError(
                 f"the guard does not log in at {address}, because no administrator has approved "
                 "that server address for automatic failover",
-                hint=format_approve_command(address),
+                hint=format_approve_address_command(address),
             )
 
     def _is_approved(self, view: GuardViewData, address: str) -> bool:
@@ -184,13 +187,13 @@ class Guard:
         # A cluster leader that runs kingbus 0.4.0 sends no list of approved server addresses. In
         # that case, treat the address of every recorded database server as approved.
         if approved is None:
-            approved = list(self._entries(view))
+            approved = list(self._known_servers_by_address(view))
             if record := view["promotion"]:
                 approved += [record["candidate"], record["replaces"]]
                 approved += [each["address"] for each in record["fenced"]]
         return address in approved or address in self._options.candidates
 
-    def _add_unapproved_source_obstacle(self, view: GuardViewData) -> GuardViewData:
+    def _block_if_source_unapproved(self, view: GuardViewData) -> GuardViewData:
         """Return the leader's view of the cluster, marked as unable to fail over if no
         administrator has approved the source's address. The guard could not log in there to make
         the source read-only.
@@ -200,7 +203,7 @@ class Guard:
             return view
         why = (
             "no administrator has approved the source's address "
-            f"(`{format_approve_command(source)}`)"
+            f"(`{format_approve_address_command(source)}`)"
         )
         return view | {"obstacle": why}
 
@@ -214,7 +217,9 @@ class Guard:
         source, now = view["source"], time.time()
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
-        doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
+        doubt = self._testimony.evidence_for_source(source).unsafe_commits_reason(
+            now, view.get("seconds_since_outage")
+        )
         # Assume that semi-sync is required if the cluster's leader does not say, as is the case
         # with kingbus 0.3.0.
         if doubt and view.get("semi_sync", True):
@@ -224,9 +229,11 @@ class Guard:
         # Nothing suggests commits without semi-sync, so count the source as safe up to now. The
         # relay is reachable, so `kingbus semi-sync off` would have notified the relay directly.
         if not doubt:
-            self._testimony.change(source, lambda each: each if each.seen else each.settled(now))
+            self._testimony.update_evidence(
+                source, lambda each: each if each.seen else each.reset_as_safe(now)
+            )
         elif view["reach"] == "heard":
-            self._testimony.change(source, lambda each: each.settled(now))
+            self._testimony.update_evidence(source, lambda each: each.reset_as_safe(now))
         return view
 
     def _report_unsafe_commits(self, view: GuardViewData, doubt: str) -> None:
@@ -248,7 +255,7 @@ class Guard:
             is_too_old = error.status in _REJECTED_HTTP_STATUSES or error.code == NO_SUCH_OPERATION
             if not (is_too_old and view["reach"] == "heard"):
                 return
-        self._testimony.change(source, lambda each: each.settled(now))
+        self._testimony.update_evidence(source, lambda each: each.reset_as_safe(now))
 
     def _handle_relay_outage(self) -> None:
         """React to an unreachable kingbus cluster: notify the threads that poll the database
@@ -260,21 +267,21 @@ class Guard:
         try:
             self._testimony.save()
         except OSError as error:
-            self._say(
+            self._report_if_changed(
                 "testimony",
                 "cannot save the evidence that the source may have run without semi-sync, so "
                 f"a restart of this guard would forget it: {error}",
             )
 
-    def _follow(self, view: GuardViewData) -> None:
+    def _adopt_cluster_state(self, view: GuardViewData) -> None:
         """Take over the cluster state that the leader has just sent: start a watcher thread for
         each new database server, and record the configured failover candidates at the relay.
         """
         self._view = view
-        for entry in self._entries(view).values():
+        for entry in self._known_servers_by_address(view).values():
             if entry.address not in self._watchers:
-                options = replace(self._options.rejoin, address=entry.address)
-                watcher = Watcher(
+                options = replace(self._options.rejoin_options, address=entry.address)
+                watcher = ServerWatcher(
                     GuardStepExecutor(
                         self._member, options, self._is_view_safe_to_act_on, self._report
                     ),
@@ -297,46 +304,55 @@ class Guard:
                 )
         except AdminApiError as error:
             if error.status in _REJECTED_HTTP_STATUSES:
-                self._say(
+                self._report_if_changed(
                     "record",
                     "the failover candidates given with --candidate are not recorded in the "
                     f"cluster: {error.explain()}",
                 )
 
-    def _entries(self, view: GuardViewData) -> dict[str, Instance]:
+    def _known_servers_by_address(self, view: GuardViewData) -> dict[str, DatabaseInstance]:
         """Return the known database servers by address, including those that cluster nodes of older
         versions cannot record.
         """
-        found = {each["address"]: Instance.of(each) for each in view.get("instances", ())}
+        found = {
+            each["address"]: DatabaseInstance.from_api_row(each)
+            for each in view.get("instances", ())
+        }
         for address in view["awaiting_rejoin"]:
             found.setdefault(
-                address, Instance(address=address, role=ROLE_FORMER_SOURCE, awaits_rejoin=True)
+                address,
+                DatabaseInstance(address=address, role=ROLE_FORMER_SOURCE, awaits_rejoin=True),
             )
-        found.setdefault(view["source"], Instance(address=view["source"], role=ROLE_SOURCE))
+        found.setdefault(view["source"], DatabaseInstance(address=view["source"], role=ROLE_SOURCE))
         for address in self._unrecorded:
             found[address] = replace(
-                found.get(address, Instance(address=address)), may_promote=True
+                found.get(address, DatabaseInstance(address=address)), may_promote=True
             )
         found.pop("", None)
         return found
 
-    def _run_watcher_thread(self, watcher: Watcher) -> None:
+    def _run_watcher_thread(self, watcher: ServerWatcher) -> None:
         """Run one watcher in its own thread. An unexpected exception in this thread ends the
         guard.
         """
         due_at, last = 0.0, None
         try:
-            while not self._ended.wait(REPORT_SECONDS) and (view := self._view) is not None:
-                if (entry := self._entries(view).get(watcher.server.address)) is None:
+            while (
+                not self._ended.wait(LEADER_REPORT_INTERVAL_SECONDS)
+                and (view := self._view) is not None
+            ):
+                if (
+                    entry := self._known_servers_by_address(view).get(watcher.server.address)
+                ) is None:
                     watcher.server.close()
                     continue
                 news = entry, view["reach"] if entry.role == ROLE_SOURCE else view["source"]
                 if news != last or time.monotonic() >= due_at:
-                    if not is_recorded(view, entry):
+                    if not is_server_recorded(view, entry):
                         entry = replace(entry, started=watcher.steps.started)
-                    pause = watcher.turn(view, entry)
+                    pause = watcher.poll_and_act(view, entry)
                     due_at, last = time.monotonic() + pause, news
-                    seen = self._testimony.about(entry.address).seen
+                    seen = self._testimony.evidence_for_source(entry.address).seen
                     if seen and view["reach"] == "lost" and not watcher.is_relay_away:
                         # Tell the cluster from this polling thread that the source may have
                         # committed without semi-sync, because the main thread may be busy with a
@@ -353,7 +369,9 @@ class Guard:
         latest = self._view or view
         keys = "source", "promotion", "maintenance_until"
         is_same = all(latest.get(key) == view.get(key) for key in keys)
-        is_current = is_same and self._entries(latest) == self._entries(view)
+        is_current = is_same and self._known_servers_by_address(
+            latest
+        ) == self._known_servers_by_address(view)
         return is_current and time.monotonic() < self._idle_until
 
     def _seconds_since_source_lost(self, view: GuardViewData) -> float:
@@ -365,18 +383,18 @@ class Guard:
             self._lost = view["source"], time.monotonic()
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
-    def _judge_candidates(self, view: GuardViewData) -> list[Judgement]:
+    def _judge_candidates(self, view: GuardViewData) -> list[PromotionAssessment]:
         """Judge whether each known database server could be promoted, and return the results in
         order of preference.
         """
-        entries, named = self._entries(view), self._options.candidates
+        entries, named = self._known_servers_by_address(view), self._options.candidates
         found = [entries.pop(each) for each in named if each in entries]
         # Also judge the database servers that --candidate does not name. They are never promoted,
         # but their MySQL versions affect which candidate is best.
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
-        return [self._watchers[each.address].sight.judged(each) for each in found]
+        return [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
 
-    def _ask(self, *, is_leaving: bool = False) -> GuardViewData:
+    def _exchange_state_with_leader(self, *, is_leaving: bool = False) -> GuardViewData:
         body: GuardReport = {"name": self._options.name, "is_leaving": is_leaving}
         if self._view is not None:
             candidate, why = self._assess_failover_readiness(self._view)
@@ -385,11 +403,14 @@ class Guard:
             # Include the polled state of the database servers only if the cluster's leader accepts
             # it. A leader that runs kingbus 0.3.0 does not.
             if "instances" in self._view and not self._said.get("relay"):
-                sights = {each: self._watchers[each].sight for each in self._entries(self._view)}
+                sights = {
+                    each: self._watchers[each].sight
+                    for each in self._known_servers_by_address(self._view)
+                }
                 body["facts"] = {
-                    address: sight.facts.to_json() if sight.facts else None
+                    address: sight.server_state.to_json() if sight.server_state else None
                     for address, sight in sights.items()
-                    if sight.is_fresh
+                    if sight.is_still_valid
                 }
         return self._member.api.post_binlog_syncer_guard_report(
             body, channel=self._channel, seconds=ANSWER_SECONDS_MAX
@@ -399,10 +420,16 @@ class Guard:
         """Return the candidate that would be promoted now, or else "" and the obstacle to a
         failover.
         """
-        return rule.readiness(view, self._judge_candidates(view), cool_down=self._options.cool_down)
+        return rule.assess_failover_readiness(
+            view, self._judge_candidates(view), cool_down=self._options.cool_down_seconds
+        )
 
     def _build_choice_explanation(
-        self, chosen: str, view: GuardViewData, judged: Sequence[Judgement], failed: Sequence[str]
+        self,
+        chosen: str,
+        view: GuardViewData,
+        judged: Sequence[PromotionAssessment],
+        failed: Sequence[str],
     ) -> ExplainChoice:
         """Build the request that tells the leader why `chosen` was preferred to the other
         instances.
@@ -417,22 +444,22 @@ class Guard:
         reasons = explain_candidate_choice(chosen, others, excluded)
         return {"candidate": chosen, "replaces": view["source"], "reasons": reasons}
 
-    def _perform(self, action: Action, view: GuardViewData) -> None:
-        match action.do:
-            case Do.PROMOTE:
-                self._promote(action.target, view)
-            case Do.CALL_OFF:
+    def _perform_failover_decision(self, action: Action, view: GuardViewData) -> None:
+        match action.action:
+            case GuardAction.PROMOTE:
+                self._promote(action.candidate_address, view)
+            case GuardAction.CALL_OFF:
                 notes = call_off(
                     self._member, self._channel, self._account, self._report, only_if_abandoned=True
                 )
                 self._report_notes(notes)
-            case Do.WATCH:
-                self._say("loss", "")
+            case GuardAction.WATCH:
+                self._report_if_changed("loss", "")
                 kept = (
                     f"{view['source']} is lost, and is not replaced: "
-                    f"{without_backticks(action.why)}"
+                    f"{without_backticks(action.obstacle)}"
                 )
-                self._say("action", kept if action.why else "")
+                self._report_if_changed("action", kept if action.obstacle else "")
 
     def _promote(self, address: str, view: GuardViewData) -> None:
         record = view["promotion"]
@@ -440,13 +467,15 @@ class Guard:
         lost = f"a majority of the members cannot reach {view['source']}"
         if view["reach"] != "lost" or view.get("lost_commits"):
             lost = f"{view['source']} {view.get('lost_commits') or 'cannot be made writable'}"
-        elif suspect := self._entries(view)[view["source"]].suspect:
+        elif suspect := self._known_servers_by_address(view)[view["source"]].suspect:
             lost = f"{view['source']} takes no writes, and is suspect: {suspect}"
         self._idle_until = 0.0
         if not is_begun:
-            self._say("loss", f"{lost}; promoting {address}")
-        options = self._options.promotion
-        options = replace(options, request=replace(options.request, to=address))
+            self._report_if_changed("loss", f"{lost}; promoting {address}")
+        options = self._options.promotion_options
+        options = replace(
+            options, failover_request=replace(options.failover_request, candidate_address=address)
+        )
         promotion = Promotion(self._member, options, self._report)
         try:
             promotion.run()
@@ -456,12 +485,13 @@ class Guard:
             # try another replica.
             if (
                 not is_begun
-                and self._seconds_since_source_lost(view) > self._options.patience + RETRY_SECONDS
+                and self._seconds_since_source_lost(view)
+                > self._options.failover_delay_seconds + PROMOTION_RETRY_SECONDS
             ):
                 self._failed[address] = time.monotonic() + POLL_INTERVAL_SECONDS
             raise
         except KingbusError as error:
-            self._failed[address] = time.monotonic() + RETRY_SECONDS
+            self._failed[address] = time.monotonic() + PROMOTION_RETRY_SECONDS
             self._watchers[address].is_doubted = True
             self._report(f"{address} is not promoted: {error.explain()}")
             self._report_notes(promotion.notes)
@@ -469,13 +499,15 @@ class Guard:
         self._report(f"promoted {address}")
         self._report_notes(promotion.notes)
         # Run the hook in a thread, so that a hanging hook does not keep the guard from watching.
-        threading.Thread(target=self._options.promoted, args=(address,), daemon=True).start()
+        threading.Thread(
+            target=self._options.after_promotion_hook, args=(address,), daemon=True
+        ).start()
 
     def _report_notes(self, notes: Sequence[str]) -> None:
         for note in notes:
             self._report(f"note: {note}")
 
-    def _say(self, topic: str, text: str) -> None:
+    def _report_if_changed(self, topic: str, text: str) -> None:
         """Report `text` only if it differs from the last text for this topic."""
         if text and text != self._said.get(topic):
             self._report(text)
@@ -492,5 +524,5 @@ class Guard:
         """
         self._ended.set()
         with suppress(KingbusError):
-            if not self._ask(is_leaving=True)["guards"]:
+            if not self._exchange_state_with_leader(is_leaving=True)["guards"]:
                 self._set_guard_expected(is_guarded=False)

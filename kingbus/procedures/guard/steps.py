@@ -12,9 +12,13 @@ from typing import Any, Final, cast
 from kingbus.api_types import EditInstance, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures import attachment, semi_sync
-from kingbus.procedures.guard.rule import Do, list_unreachable_channels, tend
-from kingbus.procedures.member import Member
-from kingbus.procedures.promotion.call_off import LOCK
+from kingbus.procedures.guard.rule import (
+    GuardAction,
+    decide_server_action,
+    list_unreachable_channels,
+)
+from kingbus.procedures.member import ClusterConnection
+from kingbus.procedures.promotion.call_off import PROMOTION_LOCK_NAME
 from kingbus.procedures.rejoin.errors import MaybeConfirmedError, RebuildError
 from kingbus.procedures.rejoin.runner import REJOIN_LOCK_NAME as REJOIN_LOCK
 from kingbus.procedures.rejoin.runner import STOP_REPLICA_SECONDS_MAX, Rejoin, RejoinOptions, fence
@@ -23,10 +27,10 @@ from kingbus.procedures.shared.observations import ConcurrentPromotionError, Pro
 from kingbus.procedures.shared.old_source import OldSource, run_in_daemon_thread
 from kingbus.procedures.shared.record import parse_event_schedule, serialize_event_schedule
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.server import NAMED_LOCK_TIMEOUT_SECONDS, Server
-from kingbus.state.instances import ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN
 from kingbus.texts import escape_and_truncate
 
@@ -36,15 +40,15 @@ REPLICA_MOVE_PAUSE_SECONDS: Final = 5.0
 unable to reach any node.
 """
 _STEP_DESCRIPTIONS: Final = {
-    Do.PROTECT: "protected by semi-sync",
-    Do.OPEN: "made writable",
-    Do.FENCE: "made read-only",
-    Do.REJOIN: "rejoined",
-    Do.MOVE: "moved to another node",
+    GuardAction.PROTECT: "protected by semi-sync",
+    GuardAction.OPEN: "made writable",
+    GuardAction.FENCE: "made read-only",
+    GuardAction.REJOIN: "rejoined",
+    GuardAction.MOVE: "moved to another node",
 }
 
 
-def is_recorded(view: GuardViewData, entry: Instance) -> bool:
+def is_server_recorded(view: GuardViewData, entry: DatabaseInstance) -> bool:
     rows = view["instances"] if view.get("keeps_instances") else []
     return any(row["address"] == entry.address for row in rows)
 
@@ -69,7 +73,7 @@ class GuardStepExecutor:
 
     def __init__(
         self,
-        member: Member,
+        member: ClusterConnection,
         options: RejoinOptions,
         may_act: Callable[[GuardViewData], bool],
         report: Callable[[str], None],
@@ -85,14 +89,20 @@ class GuardStepExecutor:
         self._failure: tuple[object, str] = None, ""
         self._retry_at = self._pause = 0.0
 
-    def take(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> bool:
+    def try_perform_action(
+        self,
+        do: GuardAction,
+        view: GuardViewData,
+        entry: DatabaseInstance,
+        facts: DatabaseServerFacts,
+    ) -> bool:
         """Perform one action of the failover guard on the database server, and return whether it
         succeeded. An action that has failed is retried only after a growing pause.
         """
         attempt = do, facts.started, facts.guards, view["source"]
         if attempt != self._failure[0]:
             self._retry_at = self._pause = 0.0
-        if do is Do.WATCH or time.monotonic() < self._retry_at or not self.may_act(view):
+        if do is GuardAction.WATCH or time.monotonic() < self._retry_at or not self.may_act(view):
             return False
         try:
             self._perform_step(do, view, entry, facts)
@@ -109,27 +119,33 @@ class GuardStepExecutor:
             self._retry_at = time.monotonic() + self._pause
             return False
         self._failure = None, ""
-        if do is Do.MOVE:
+        if do is GuardAction.MOVE:
             self._failure, self._retry_at = (
                 (attempt, ""),
                 time.monotonic() + REPLICA_MOVE_PAUSE_SECONDS,
             )
         return True
 
-    def _perform_step(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> None:
-        if do is Do.NOTE_START:
+    def _perform_step(
+        self,
+        do: GuardAction,
+        view: GuardViewData,
+        entry: DatabaseInstance,
+        facts: DatabaseServerFacts,
+    ) -> None:
+        if do is GuardAction.NOTE_START:
             self._update_instance_record(view, entry, identity=facts.uuid, started=facts.started)
             return
-        if do is Do.MOVE:
+        if do is GuardAction.MOVE:
             self._move_replica_to_other_node(view, facts)
             return
         with self._holding_promotion_lock() as server:
             if view.get("keeps_instances") and self._has_instance_record_changed(view):
                 return
-            if do is Do.NOTE_WIPE:
+            if do is GuardAction.NOTE_WIPE:
                 # Mark the server's data as wiped only if nobody holds the rejoin lock. Reattaching
                 # a former source resets its GTIDs too, which would look like a wipe.
-                if server.holds(REJOIN_LOCK):
+                if server.acquire_named_lock(REJOIN_LOCK):
                     self._update_instance_record(view, entry, is_wiped=True)
                     self.report(
                         f"{entry.address} was wiped, and is left alone by the guard until its "
@@ -137,7 +153,7 @@ class GuardStepExecutor:
                     )
             elif entry.role == ROLE_SOURCE:
                 self._perform_step_at_source(do, server, view, entry, facts.started)
-            elif do is Do.FENCE:
+            elif do is GuardAction.FENCE:
                 _run_keeping_lock_alive(server, lambda: self._make_server_read_only(facts))
             else:
                 _run_keeping_lock_alive(server, lambda: self._rejoin_as_replica(view, entry, facts))
@@ -148,20 +164,20 @@ class GuardStepExecutor:
         promotes the server while the block changes it. Raises ConcurrentPromotionError if the lock
         is taken.
         """
-        with closing(self.options.account.at(self.options.address)) as server:
-            if not server.holds(LOCK):
+        with closing(self.options.account.create_server_connection(self.options.address)) as server:
+            if not server.acquire_named_lock(PROMOTION_LOCK_NAME):
                 raise ConcurrentPromotionError(
                     f"another command or a guard is at work at {server.address}, and holds its "
                     "promotion lock"
                 )
             yield server
 
-    def _move_replica_to_other_node(self, view: GuardViewData, facts: Facts) -> None:
+    def _move_replica_to_other_node(self, view: GuardViewData, facts: DatabaseServerFacts) -> None:
         # Use a short timeout, because this thread also polls the replica, and a failover needs
         # recent poll results.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
         stuck = [link.address for link in list_unreachable_channels(facts)]
-        nodes = {address: attachment.next_node(sources, address) for address in stuck}
+        nodes = {address: attachment.choose_next_relay_node(sources, address) for address in stuck}
         if not any(nodes.values()):
             why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
             raise KingbusError(why)
@@ -170,9 +186,11 @@ class GuardStepExecutor:
             # may have changed since the last poll.
             for link in list_unreachable_channels(look(server)):
                 if (node := nodes.get(link.address)) and self.may_act(view):
-                    stop, change, start = attachment.move_statements(facts.dialect, link.name, node)
+                    stop, change, start = attachment.change_node_statements(
+                        facts.dialect, link.name, node
+                    )
                     try:
-                        server.perform([stop, change], seconds=STOP_REPLICA_SECONDS_MAX)
+                        server.execute_statements([stop, change], seconds=STOP_REPLICA_SECONDS_MAX)
                     finally:
                         # Restart replication even if the change failed. Otherwise the failover
                         # guard would later assume that an operator had stopped the channel, and
@@ -186,13 +204,22 @@ class GuardStepExecutor:
         """
         latest = self.member.api.get_instances(channel=self.options.channel, compare=False)
         before, now = (
-            [Instance.of(row) for row in rows if row["address"] == self.options.address]
+            [
+                DatabaseInstance.from_api_row(row)
+                for row in rows
+                if row["address"] == self.options.address
+            ]
             for rows in (view["instances"], latest)
         )
         return before != now
 
     def _perform_step_at_source(
-        self, do: Do, server: Server, view: GuardViewData, entry: Instance, started: int
+        self,
+        do: GuardAction,
+        server: Server,
+        view: GuardViewData,
+        entry: DatabaseInstance,
+        started: int,
     ) -> None:
         facts = look(server)
         if facts.started != started:
@@ -203,28 +230,30 @@ class GuardStepExecutor:
         record = status["promotion"]
         is_settled = record is None or record["state"] not in OPEN
         is_source = is_settled and semi_sync.is_source(status, facts)
-        if not is_source or tend(view, entry, facts, frozenset()) is not do:
+        if not is_source or decide_server_action(view, entry, facts, frozenset()) is not do:
             return
-        if do is Do.FENCE:
+        if do is GuardAction.FENCE:
             with closing(OldSource(server, report=self.report)) as source:
-                source.shut()
-        elif do is Do.PROTECT and status["semi_sync"]:
+                source.force_read_only()
+        elif do is GuardAction.PROTECT and status["semi_sync"]:
             semi_sync.enable_safe_semi_sync(server)
             self.report(f"{entry.address} has restarted; semi-sync is on again")
-        elif do is Do.OPEN and status["status"] == "running":
-            server.perform(statements.make_writable_statements(facts))
+        elif do is GuardAction.OPEN and status["status"] == "running":
+            server.execute_statements(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")
             schedule = parse_event_schedule(view["schedule"])
             if schedule is not None and schedule.events:
-                for failure in events.enable(server, facts, schedule):
+                for failure in events.enable_scheduled_events(server, facts, schedule):
                     self.report(f"note: {failure}")
 
-    def _make_server_read_only(self, facts: Facts) -> None:
+    def _make_server_read_only(self, facts: DatabaseServerFacts) -> None:
         channel, account = self.options.channel, self.options.account
         fence(self.member, channel, account, facts.address, self.report, identity=facts.uuid)
 
-    def _rejoin_as_replica(self, view: GuardViewData, entry: Instance, facts: Facts) -> None:
-        options = replace(self.options, identity=facts.uuid, rewinds=entry.awaits_rejoin)
+    def _rejoin_as_replica(
+        self, view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
+    ) -> None:
+        options = replace(self.options, identity=facts.uuid, undo_unreplicated=entry.awaits_rejoin)
         rejoin = Rejoin(self.member, options, self.report)
         try:
             rejoin.run()
@@ -248,8 +277,10 @@ class GuardStepExecutor:
         for note in rejoin.notes:
             self.report(f"note: {note}")
 
-    def _update_instance_record(self, view: GuardViewData, entry: Instance, **fields: Any) -> None:
-        if is_recorded(view, entry):
+    def _update_instance_record(
+        self, view: GuardViewData, entry: DatabaseInstance, **fields: Any
+    ) -> None:
+        if is_server_recorded(view, entry):
             body = {"address": entry.address, "if_role": entry.role, **fields}
             self.member.api.put_instances(cast("EditInstance", body), channel=self.options.channel)
         else:

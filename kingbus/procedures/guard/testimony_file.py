@@ -31,16 +31,18 @@ class SemiSyncEvidenceFile:
             self._stored = SemiSyncEvidence(**json.loads(self._path.read_text()))
         self._present = self._stored or SemiSyncEvidence()
 
-    def about(self, source: str) -> SemiSyncEvidence:
+    def evidence_for_source(self, source: str) -> SemiSyncEvidence:
         """Return the observations of semi-sync at the source with this address, or empty evidence
         if the stored observations concern another server.
         """
         present = self._present
         return present if present.source == source else SemiSyncEvidence(source=source)
 
-    def change(self, source: str, change: Callable[[SemiSyncEvidence], SemiSyncEvidence]) -> None:
+    def update_evidence(
+        self, source: str, change: Callable[[SemiSyncEvidence], SemiSyncEvidence]
+    ) -> None:
         with self._lock:
-            self._present = change(self.about(source))
+            self._present = change(self.evidence_for_source(source))
             if self._stored is not None and not self._present.must_survive_restart(time.time()):
                 self._stored = None
                 with suppress(OSError):

@@ -9,21 +9,21 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
-from kingbus.procedures.guard.backlog import Backlog
-from kingbus.procedures.guard.steps import GuardStepExecutor, is_recorded
+from kingbus.procedures.guard.backlog import CatchUpTimeEstimator
+from kingbus.procedures.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.procedures.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.procedures.guard.witness import SemiSyncEvidence
 from kingbus.procedures.shared import exit_notice, sightings
-from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import RelayState
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedAddressError
 from kingbus.servers.look import look
-from kingbus.source.choice.fitness import Judgement, judge
+from kingbus.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 
 LOGIN_SECONDS: Final = 2.0
 POLL_INTERVAL_SECONDS: Final = 1.0
@@ -43,34 +43,41 @@ _REPLICATION_SETTINGS_QUERY: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class PollResult:
-    """The result of one poll of a server, valid until the time `until`. If the poll failed, `facts`
-    is None and `error` says why.
+class ServerPollResult:
+    """The result of one poll of a server, valid until the time `valid_until`. If the poll failed,
+    `server_state` is None and `error` says why.
     """
 
-    until: float = 0.0
-    facts: Facts | None = None
+    valid_until: float = 0.0
+    server_state: DatabaseServerFacts | None = None
     error: str = ""
-    decision: Judgement | None = None
-    ours: frozenset[str] = frozenset()
-    backlog: int = 0
+    history_verdict: PromotionAssessment | None = None
+    relay_and_source_identities: frozenset[str] = frozenset()
+    backlog_seconds: int = 0
     """The estimated seconds that the server needs to apply its relay log."""
-    suspect: str = ""
+    row_loss_reason: str = ""
     """Why the server may have lost rows although its GTIDs are complete, or "". The relay returned
     this reason during the poll, so the leader's periodic view may not show it yet.
     """
 
     @property
-    def is_fresh(self) -> bool:
-        return time.monotonic() < self.until
+    def is_still_valid(self) -> bool:
+        return time.monotonic() < self.valid_until
 
-    def judged(self, entry: Instance) -> Judgement:
+    def judge_as_candidate(self, entry: DatabaseInstance) -> PromotionAssessment:
         if self.error:
-            return Judgement(address=entry.address, verdict="unreachable", reason=self.error)
-        entry = replace(entry, suspect=entry.suspect or self.suspect)
-        found = judge(entry, self.facts if self.is_fresh else None, self.decision, ours=self.ours)
-        if found.verdict == "behind" and self.backlog > (found.seconds_behind or 0):
-            return replace(found, seconds_behind=self.backlog)
+            return PromotionAssessment(
+                address=entry.address, verdict="unreachable", reason=self.error
+            )
+        entry = replace(entry, suspect=entry.suspect or self.row_loss_reason)
+        found = assess_promotion_fitness(
+            entry,
+            self.server_state if self.is_still_valid else None,
+            self.history_verdict,
+            ours=self.relay_and_source_identities,
+        )
+        if found.verdict == "behind" and self.backlog_seconds > (found.seconds_behind or 0):
+            return replace(found, seconds_behind=self.backlog_seconds)
         return found
 
 
@@ -82,7 +89,7 @@ def _is_refused_login(error: KingbusError) -> bool:
     return isinstance(error, ServerRefusedError) and was_tried and not error.is_full
 
 
-class Watcher:
+class ServerWatcher:
     """Polls one database server for the failover guard, and keeps the server in its recorded role
     as source or replica.
 
@@ -94,22 +101,24 @@ class Watcher:
     def __init__(self, steps: GuardStepExecutor, testimony: SemiSyncEvidenceFile) -> None:
         self.is_relay_away = False
         self._testimony = testimony
-        self._backlog = Backlog()
-        self._reporter = sightings.SightingReporter(steps.member, steps.options.channel)
-        self.sight = PollResult()
+        self._backlog = CatchUpTimeEstimator()
+        self._reporter = sightings.ServerObservationReporter(steps.member, steps.options.channel)
+        self.sight = ServerPollResult()
         self.is_doubted = False
         self.steps = steps
-        self.server = steps.options.account.at(steps.options.address, login_seconds=LOGIN_SECONDS)
+        self.server = steps.options.account.create_server_connection(
+            steps.options.address, login_seconds=LOGIN_SECONDS
+        )
         self._known = RelayState(is_changed=False)
-        self._before: Facts | None = None
+        self._before: DatabaseServerFacts | None = None
         self._renew_at = 0.0
         self._refused_pause = POLL_INTERVAL_SECONDS
-        self._verdict: tuple[object, float, Judgement] | None = None
+        self._verdict: tuple[object, float, PromotionAssessment] | None = None
         """The cached result of comparing this server's history with the relay's, with its cache key
         and its time.
         """
 
-    def turn(self, view: GuardViewData, entry: Instance) -> float:
+    def poll_and_act(self, view: GuardViewData, entry: DatabaseInstance) -> float:
         """Poll the server and take at most one step. Return the seconds to wait before the next
         poll.
         """
@@ -132,7 +141,7 @@ class Watcher:
                 )
             elif is_source and time.monotonic() - began >= LOGIN_SECONDS:
                 pause = RECONNECT_INTERVAL_SECONDS
-            self.sight = PollResult(
+            self.sight = ServerPollResult(
                 time.monotonic() + pause + POLL_RESULT_VALID_SECONDS, error=error.explain()
             )
             return pause
@@ -142,16 +151,18 @@ class Watcher:
             # connection reserved for administrators, which an operator needs to run `kingbus
             # semi-sync off` in an emergency.
             self.server.close()
-        entry = replace(entry, suspect=entry.suspect or self.sight.suspect)
-        do = rule.tend(view, entry, facts, self.sight.ours, self._before)
-        if do is not rule.Do.NOTE_WIPE or not is_recorded(view, entry):
+        entry = replace(entry, suspect=entry.suspect or self.sight.row_loss_reason)
+        do = rule.decide_server_action(
+            view, entry, facts, self.sight.relay_and_source_identities, self._before
+        )
+        if do is not rule.GuardAction.NOTE_WIPE or not is_server_recorded(view, entry):
             # Keep this poll to compare GTID sets with the next poll. After a detected GTID reset,
             # keep the older poll instead, so that the reset is detected again until the cluster has
             # recorded it.
             self._before = facts
-        if self.steps.take(do, view, entry, facts):
+        if self.steps.try_perform_action(do, view, entry, facts):
             return 0.0
-        is_idle = facts.is_full and do is rule.Do.WATCH and facts.started == entry.started
+        is_idle = facts.is_full and do is rule.GuardAction.WATCH and facts.started == entry.started
         return (
             POLL_RESULT_VALID_SECONDS - POLL_INTERVAL_SECONDS if is_idle else POLL_INTERVAL_SECONDS
         )
@@ -164,7 +175,7 @@ class Watcher:
         if is_withheld and error.explain() != self.sight.error:
             self.steps.report(error.explain())
 
-    def _observe_source_only(self, entry: Instance) -> float:
+    def _observe_source_only(self, entry: DatabaseInstance) -> float:
         """Poll only the semi-sync state of the source, and change nothing. This is used while the
         relay cannot reach the source or is itself down; see the module `witness`.
 
@@ -181,7 +192,7 @@ class Watcher:
         except KingbusError as error:
             self.server.close()
             if isinstance(error, ServerLostError) and error.is_down:
-                self._testimony.change(
+                self._testimony.update_evidence(
                     entry.address, lambda each: each.after_connection_refused(time.time())
                 )
             if _is_refused_login(error):
@@ -198,7 +209,9 @@ class Watcher:
             self.server.close()
         return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
 
-    def _record_semi_sync_state(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
+    def _record_semi_sync_state(
+        self, entry: DatabaseInstance, facts: DatabaseServerFacts, *, is_heard: bool
+    ) -> None:
         """Update the failover guard's evidence of whether semi-sync is active at the source, from
         one poll.
 
@@ -215,9 +228,9 @@ class Watcher:
             after = before.after_poll(facts, now, has_notice=has_notice)
             return before if is_heard and after.seen and not has_notice else after
 
-        self._testimony.change(entry.address, change)
+        self._testimony.update_evidence(entry.address, change)
 
-    def _poll_source(self, view: GuardViewData, entry: Instance) -> Facts:
+    def _poll_source(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
         """Poll the source with as few queries as possible, since commits that wait for the relay
         block some queries.
         """
@@ -231,18 +244,18 @@ class Watcher:
             self._renew_connection()
             self.steps.save_scheduled_events(self.server, view)
         suspect = self._report_restart_and_settings(entry, facts, frozenset())
-        self.sight = PollResult(
-            time.monotonic() + POLL_RESULT_VALID_SECONDS, facts, suspect=suspect
+        self.sight = ServerPollResult(
+            time.monotonic() + POLL_RESULT_VALID_SECONDS, facts, row_loss_reason=suspect
         )
         return facts
 
-    def _poll_replica(self, view: GuardViewData, entry: Instance) -> Facts:
+    def _poll_replica(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
         if is_due := time.monotonic() >= self._renew_at:
             self._renew_connection()
         # Refresh the relay's state only if this replica looks unfit for promotion, or the source
         # has changed. The request could hang if the cluster's leader freezes together with the
         # source, and would then delay a failover to a healthy replica.
-        is_amiss = is_due and not self.sight.judged(entry).is_promotable
+        is_amiss = is_due and not self.sight.judge_as_candidate(entry).is_promotable
         if is_amiss or self._known.source != view["source"]:
             self._known = self._make_relay_client().state()
         facts = look(self.server)
@@ -251,16 +264,21 @@ class Watcher:
             facts.links and entry.role != ROLE_SEEDING and entry.identity in {"", facts.uuid}
         )
         decision = self._compare_history_with_relay(view, entry, facts) if is_replica else None
-        backlog = self._backlog.seconds(facts, time.monotonic())
+        backlog = self._backlog.estimate_catch_up_seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
         suspect = self._report_restart_and_settings(entry, facts, ours)
-        self.sight = PollResult(
-            until, facts, decision=decision, ours=ours, backlog=backlog, suspect=suspect
+        self.sight = ServerPollResult(
+            until,
+            facts,
+            history_verdict=decision,
+            relay_and_source_identities=ours,
+            backlog_seconds=backlog,
+            row_loss_reason=suspect,
         )
         return facts
 
     def _report_restart_and_settings(
-        self, entry: Instance, facts: Facts, ours: frozenset[str]
+        self, entry: DatabaseInstance, facts: DatabaseServerFacts, ours: frozenset[str]
     ) -> str:
         """Report a restart or changed settings of the server to the relay. Return why the server
         may have lost rows, or "" if there is no such reason.
@@ -268,8 +286,10 @@ class Watcher:
         if entry.role == ROLE_SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
         sighting = sightings.build_server_observation(facts, ours)
-        suspect = self._reporter.suspect(self.server, sighting, recorded=entry.doubt)
-        if suspect and suspect != self.sight.suspect:
+        suspect = self._reporter.report_and_get_suspect_reason(
+            self.server, sighting, recorded=entry.data_risk_reason
+        )
+        if suspect and suspect != self.sight.row_loss_reason:
             self.steps.report(f"{entry.address} is suspect: {suspect}")
         return suspect
 
@@ -278,13 +298,15 @@ class Watcher:
         self.server.close()
         self._renew_at = time.monotonic() + RECONNECT_INTERVAL_SECONDS
 
-    def _make_relay_client(self) -> Relay:
-        request = Request(to=self.server.address, channel=self.steps.options.channel)
-        return Relay(self.steps.member, request)
+    def _make_relay_client(self) -> PromotionRelayClient:
+        request = FailoverRequest(
+            candidate_address=self.server.address, channel=self.steps.options.channel
+        )
+        return PromotionRelayClient(self.steps.member, request)
 
     def _compare_history_with_relay(
-        self, view: GuardViewData, entry: Instance, facts: Facts
-    ) -> Judgement:
+        self, view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
+    ) -> PromotionAssessment:
         """Ask the relay to compare the server's history with its own, or return the cached result
         if nothing relevant has changed.
         """
@@ -302,6 +324,6 @@ class Watcher:
                 seconds = RECONNECT_INTERVAL_SECONDS
             if known == key and time.monotonic() < at + seconds:
                 return found
-        found = self._make_relay_client().verdict(with_old_source=False)
+        found = self._make_relay_client().fetch_candidate_verdict(with_old_source=False)
         self.is_doubted, self._verdict = False, (key, time.monotonic(), found)
         return found

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.procedures.shared.exit_notice import GUARD_WARNING_SECONDS
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 
 SEMI_SYNC_SEEN_OFF_REASON: Final = (
     "a guard has seen semi-sync switched off while the relay did not pull"
@@ -41,7 +41,9 @@ class SemiSyncEvidence:
     started: int = 0
     seen: str = ""
 
-    def after_poll(self, facts: Facts, now: float, *, has_notice: bool) -> "SemiSyncEvidence":
+    def after_poll(
+        self, facts: DatabaseServerFacts, now: float, *, has_notice: bool
+    ) -> "SemiSyncEvidence":
         """Return the evidence about the source's semi-sync, updated with a new poll. `has_notice`
         means that `kingbus semi-sync off` is running there.
         """
@@ -61,7 +63,7 @@ class SemiSyncEvidence:
         """
         return replace(self, safe_until=now) if self._has_no_observation_gap(now) else self
 
-    def doubt(self, now: float, seconds_since_outage: float | None) -> str:
+    def unsafe_commits_reason(self, now: float, seconds_since_outage: float | None) -> str:
         """Return why the source may have confirmed commits that the relay lacks, or "" if the guard
         has seen no such reason.
         """
@@ -73,7 +75,7 @@ class SemiSyncEvidence:
             else ""
         )
 
-    def settled(self, now: float) -> "SemiSyncEvidence":
+    def reset_as_safe(self, now: float) -> "SemiSyncEvidence":
         """Return evidence that starts afresh at `now`, for use once the relay has been told
         everything that this guard has observed.
         """

@@ -26,7 +26,7 @@ a few such values fits into the smallest usual max_allowed_packet.
 
 def values_identical_sql(column: ExactColumn, one: str, other: str) -> str:
     """Write the condition that two expressions of a column's type have the same stored value."""
-    return f"{column.exact(one)} <=> {column.exact(other)}"
+    return f"{column.wrap_for_exact_comparison(one)} <=> {column.wrap_for_exact_comparison(other)}"
 
 
 def shorten_long_literal(literal: str) -> str:
@@ -65,7 +65,7 @@ def fingerprint(column: ExactColumn, value: str) -> str:
             return f"CONCAT(CAST({value}*POW(10,5-{power}) AS SIGNED),'e',CAST({power} AS SIGNED))"
         case "json":
             return f"SHA2(CAST({_json_round_trip(value)} AS BINARY),224)"
-    return f"SHA2({column.exact(value)},224)"
+    return f"SHA2({column.wrap_for_exact_comparison(value)},224)"
 
 
 def value_matches_backup_sql(column: ExactColumn, literal: str) -> str:

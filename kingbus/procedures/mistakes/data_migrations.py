@@ -26,8 +26,13 @@ from kingbus.procedures.mistakes.log.later_updates import (
     LaterUpdateClassifier,
 )
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
-from kingbus.statements.alterations import alteration_of
-from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, trace_column_changes
+from kingbus.statements.alterations import analyze_ddl_effects
+from kingbus.statements.course import (
+    ColumnHistory,
+    LoggedDdlStatement,
+    SchemaHistory,
+    trace_column_changes,
+)
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 from kingbus.texts import escape_and_truncate, quote_shell_word
 
@@ -37,7 +42,7 @@ _RECENT_DDL_SECONDS: Final = 24 * 3600
 added or changed in that time may still be waiting for its backfill.
 """
 _TRANSACTIONS_PER_READ: Final = 200
-_COUNTED_TRANSACTIONS_MAX: Final = 1000
+_SCANNED_TRANSACTIONS_MAX: Final = 1000
 
 ColumnNameLookup: TypeAlias = Callable[[FoundTransaction, Table, bytes], Sequence[str]]
 """A function that returns the current, lower-case name of each column in a table map.
@@ -48,16 +53,16 @@ names are unknown.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class DataMigration:
+class SuspectedDataMigration:
     """A transaction, such as a backfill, that ran after the unwanted transactions. It may have
     skipped rows of `table` that they had deleted, or used values that they had damaged.
     """
 
     table: Table
     gtid: str
-    columns: Sequence[str]
-    text: str
-    is_dependent: bool
+    affected_columns: Sequence[str]
+    description: str
+    needs_restored_rows: bool
     """Whether the later transaction is a backfill that the restored rows would also need. Such a
     transaction stops the undo or recovery, whereas any other only causes a warning.
     """
@@ -67,7 +72,10 @@ class DataMigration:
         """The warning that tells the operator about this suspected data migration, including the
         `kingbus binlog find` command that shows its transaction.
         """
-        return f"{self.text}. See it with: kingbus binlog find --gtid {quote_shell_word(self.gtid)}"
+        return (
+            f"{self.description}. See it with: kingbus binlog "
+            f"find --gtid {quote_shell_word(self.gtid)}"
+        )
 
 
 class DataMigrationFinder:
@@ -96,7 +104,7 @@ class DataMigrationFinder:
         self._first = first
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
-    def find(self, course: SchemaHistory, first: FoundTransaction) -> list[DataMigration]:
+    def find(self, course: SchemaHistory, first: FoundTransaction) -> list[SuspectedDataMigration]:
         """Find the later data migrations, such as backfills, of one table in which the unwanted
         transactions deleted or updated rows.
 
@@ -104,34 +112,36 @@ class DataMigrationFinder:
         table's schema history from then on.
         """
         drops = {
-            column.old: self._find_column_drop(course, column.displaced_by.point)
+            column.old_name: self._find_column_drop(
+                course, column.moved_or_dropped_by.history_position
+            )
             for column in sorted(trace_column_changes(course.steps), key=_column_drop_ddl_index)
-            if column.old and column.displaced_by and not column.new
+            if column.old_name and column.moved_or_dropped_by and not column.new_name
         }
         found = list(self._find_backfills(course, first, drops))
-        if not any(each.is_dependent for each in found):
+        if not any(each.needs_restored_rows for each in found):
             found += islice(self._copies_to_other_tables(course, first, drops), 1)
         return found
 
     def _find_backfills(
         self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
-    ) -> Iterator[DataMigration]:
+    ) -> Iterator[SuspectedDataMigration]:
         """Yield the earliest transactions after `first` that look like a backfill of a recently
         altered column, or that update or delete many rows of the table.
         """
-        table, names = course.table, format_table_patterns(course.names)
+        table, names = course.table, format_table_patterns(course.table_names)
         assert table is not None
         steps = {
             name.lower(): step
-            for old, step in self._find_recently_changed_columns(course.names[0]).items()
-            if (name := course.column(old))
+            for old, step in self._find_recently_changed_columns(course.table_names[0]).items()
+            if (name := course.final_column_name(old))
         } | _changed_columns(course)
         page: dict[str, FoundTransaction] = {}
         kept: dict[str, FoundTransaction] = {}
 
         def names_of(gtid: str, logged: Table, table_map: bytes) -> Sequence[str] | None:
             point = self._timeline.ddl_position_of(page[gtid])
-            if self._timeline.present(logged, point) != table:
+            if self._timeline.current_table_name(logged, point) != table:
                 return None
             if (key := (point, table_map[ROW_EVENT_BODY_OFFSET:])) not in self._names:
                 self._names[key] = self._columns_of(page[gtid], logged, table_map)
@@ -139,11 +149,13 @@ class DataMigrationFinder:
 
         updates = LaterUpdateClassifier(steps, names_of, is_mariadb=self._is_mariadb)
         min_rows = None if steps else BULK_UPDATE_ROWS_MIN
-        hits = self._history.after(first, self._others, table=names, kind=UPDATE, min_rows=min_rows)
+        hits = self._history.iter_transactions_after(
+            first, self._others, table=names, kind=UPDATE, min_rows=min_rows
+        )
         while not updates.is_done and (
             page := {it["gtid"]: it for it in islice(hits, _TRANSACTIONS_PER_READ)}
         ):
-            self._history.read(list(page.values()), updates)
+            self._history.stream_transactions(list(page.values()), updates)
             results = filter(None, (updates.backfill, updates.single, updates.bulk))
             kept |= {gtid: page[gtid] for gtid, _ in results if gtid in page}
 
@@ -168,15 +180,15 @@ class DataMigrationFinder:
                     f", perhaps from {escape_and_truncate(', '.join(sources))}, "
                     "which was then dropped"
                 )
-            yield DataMigration(
+            yield SuspectedDataMigration(
                 table=table,
                 gtid=hit["gtid"],
-                columns=columns,
-                text=f"{text}; at that time, the rows that the unwanted transactions had "
+                affected_columns=columns,
+                description=f"{text}; at that time, the rows that the unwanted transactions had "
                 "changed were missing or wrong",
-                is_dependent=bool(updates.backfill or sources),
+                needs_restored_rows=bool(updates.backfill or sources),
             )
-        deletes = self._history.after(
+        deletes = self._history.iter_transactions_after(
             first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_UPDATE_ROWS_MIN
         )
         for hit in islice(deletes, 1):
@@ -189,17 +201,17 @@ class DataMigrationFinder:
             )
             if columns:
                 text += f", and may have inserted them again to fill column {', '.join(columns)}"
-            yield DataMigration(
+            yield SuspectedDataMigration(
                 table=table,
                 gtid=hit["gtid"],
-                columns=columns,
-                text=f"{text}; at that time, the rows that the unwanted transactions had "
+                affected_columns=columns,
+                description=f"{text}; at that time, the rows that the unwanted transactions had "
                 "changed were missing or wrong",
-                is_dependent=bool(columns),
+                needs_restored_rows=bool(columns),
             )
 
     @cached_property
-    def _recent(self) -> DdlTimeline:
+    def _recent_ddl_timeline(self) -> DdlTimeline:
         """The DDL statements that ran in the 24 hours before the unwanted transactions, whose
         columns may still have needed a backfill.
         """
@@ -207,18 +219,18 @@ class DataMigrationFinder:
         logged = self._history.read_ddl_statements(hits, ())
         return DdlTimeline(logged, ignores_case=self._timeline.ignores_case)
 
-    def _find_recently_changed_columns(self, table: Table) -> dict[str, Step]:
+    def _find_recently_changed_columns(self, table: Table) -> dict[str, LoggedDdlStatement]:
         """Find the columns of a table that DDL added, redefined or renamed in the 24 hours before
         the unwanted transactions. Map each column's name to that DDL step.
         """
-        for point in range(self._recent.tables.now):
-            if former := self._recent.former(table, point):
-                return _changed_columns(self._recent.course(former, point))
+        for point in range(self._recent_ddl_timeline.tables.now):
+            if former := self._recent_ddl_timeline.former_table_name(table, point):
+                return _changed_columns(self._recent_ddl_timeline.schema_history(former, point))
         return {}
 
     def _copies_to_other_tables(
         self, course: SchemaHistory, first: FoundTransaction, drops: Mapping[str, FoundTransaction]
-    ) -> Iterator[DataMigration]:
+    ) -> Iterator[SuspectedDataMigration]:
         """Yield later transactions that may have copied this table's values into other tables, the
         most likely first. Such a copy would lack the rows that are being restored.
 
@@ -228,7 +240,7 @@ class DataMigrationFinder:
         assert course.table is not None
         table, drop = course.table, [None, *drops.values()][-1]
 
-        def move(hit: FoundTransaction, *, is_dependent: bool) -> DataMigration:
+        def move(hit: FoundTransaction, *, is_dependent: bool) -> SuspectedDataMigration:
             text = (
                 f"{_describe_transaction(hit)} wrote to "
                 f"{escape_and_truncate(', '.join(hit['tables']), 200)}"
@@ -239,12 +251,12 @@ class DataMigrationFinder:
                     f"{escape_and_truncate(', '.join(drops))} by {drop['gtid']}"
                 )
             text += f"; if that copied from {table}, the mistake's rows were missing or wrong then"
-            return DataMigration(
+            return SuspectedDataMigration(
                 table=table,
                 gtid=hit["gtid"],
-                columns=[*drops],
-                text=text,
-                is_dependent=is_dependent,
+                affected_columns=[*drops],
+                description=text,
+                needs_restored_rows=is_dependent,
             )
 
         places = list(self._searches_for_filled_tables(course, first))
@@ -269,13 +281,13 @@ class DataMigrationFinder:
             yield from (move(hit, is_dependent=False) for hit in hits)
         written = Counter[str]()
         for hit in (
-            self._find_transactions_between(first, drop, _COUNTED_TRANSACTIONS_MAX) if drop else ()
+            self._find_transactions_between(first, drop, _SCANNED_TRANSACTIONS_MAX) if drop else ()
         ):
             for name in filter(_is_application_table, hit["tables"]):
                 written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(UPDATE, 0)
                 if (
                     written[name] >= BULK_UPDATE_ROWS_MIN
-                    or written.total() >= _COUNTED_TRANSACTIONS_MAX // 2
+                    or written.total() >= _SCANNED_TRANSACTIONS_MAX // 2
                 ):
                     yield move(hit, is_dependent=False)
 
@@ -293,24 +305,25 @@ class DataMigrationFinder:
         # search.
         earlier = [
             ddl
-            for point, ddl in enumerate(self._recent.ddl, 1)
+            for point, ddl in enumerate(self._recent_ddl_timeline.ddl, 1)
             for table in ddl.statement.tables[:1]
-            if table.schema == course.names[0].schema and self._recent.present(table, point)
+            if table.schema == course.table_names[0].schema
+            and self._recent_ddl_timeline.current_table_name(table, point)
         ]
         for ddl in (*earlier, *self._timeline.ddl[self._timeline.start :]):
             statement, since = (
                 ddl.statement,
-                ddl.found if is_logged_after(ddl.found, first) else first,
+                ddl.transaction if is_logged_after(ddl.transaction, first) else first,
             )
-            for table in statement.tables[:1] if statement.object == "TABLE" else ():
-                if table in course.names or not _is_application_table(str(table)):
+            for table in statement.tables[:1] if statement.object_kind == "TABLE" else ():
+                if table in course.table_names or not _is_application_table(str(table)):
                     continue
                 kind = INSERT if statement.verb == "CREATE" else UPDATE
                 conditions = {"table": format_table_patterns([table]), "kind": kind}
                 if statement.verb == "CREATE":
-                    if not self._find_transactions_between(ddl.found, first, 1, **conditions):
+                    if not self._find_transactions_between(ddl.transaction, first, 1, **conditions):
                         yield since, conditions
-                elif any(not each.old for each in alteration_of(statement).columns):
+                elif any(not each.old_name for each in analyze_ddl_effects(statement).columns):
                     yield since, conditions
 
     def _find_transactions_between(
@@ -319,7 +332,7 @@ class DataMigrationFinder:
         """Search the binlog for the first `limit` transactions after `since` and before `until`
         that match the search `conditions`.
         """
-        hits = self._history.after(since, self._others, page=limit, **conditions)
+        hits = self._history.iter_transactions_after(since, self._others, page=limit, **conditions)
         return list(
             islice(takewhile(lambda hit: not until or is_logged_after(until, hit), hits), limit)
         )
@@ -330,37 +343,41 @@ class DataMigrationFinder:
         If an online schema change dropped the column from its shadow table, return the transaction
         that swapped the tables.
         """
-        swaps = (it.swap.point for it in course.copies if it.created < point)
-        return self._timeline.ddl[max([point, *swaps])].found
+        swaps = (
+            it.swap_statement.history_position
+            for it in course.shadow_copies
+            if it.create_table_position < point
+        )
+        return self._timeline.ddl[max([point, *swaps])].transaction
 
 
 def _column_drop_ddl_index(column: ColumnHistory) -> int:
-    return column.displaced_by.point if column.displaced_by else 0
+    return column.moved_or_dropped_by.history_position if column.moved_or_dropped_by else 0
 
 
-def _changed_columns(course: SchemaHistory) -> dict[str, Step]:
+def _changed_columns(course: SchemaHistory) -> dict[str, LoggedDdlStatement]:
     """Map the current name of each added, redefined or renamed column to the DDL step that changed
     it.
     """
     return {
-        column.new.lower(): next(
+        column.new_name.lower(): next(
             step
             for step in reversed(course.steps)
-            if any(each.new == column.new for each in step.alteration.columns)
+            if any(each.new_name == column.new_name for each in step.alteration.columns)
         )
         for column in trace_column_changes(course.steps)
-        if column.new
+        if column.new_name
     }
 
 
 def _statement_copies_column(hit: FoundTransaction, course: SchemaHistory, column: str) -> bool:
     """Tell whether a transaction's logged text reads the column, and writes to another table."""
     words = set(re.findall(r"\w+", (hit["statement"] or "").lower()))
-    others = set(filter(_is_application_table, hit["tables"])) - set(map(str, course.names))
+    others = set(filter(_is_application_table, hit["tables"])) - set(map(str, course.table_names))
     return (
         bool(others)
         and column.lower() in words
-        and any(name.name.lower() in words for name in course.names)
+        and any(name.name.lower() in words for name in course.table_names)
     )
 
 

@@ -6,14 +6,14 @@ from kingbus.errors import KingbusError
 from kingbus.statements.statement import Table
 
 
-class RefusedError(KingbusError):
+class UndoRefusedError(KingbusError):
     """The undo was refused, and nothing was changed.
 
     The operator can follow `hint`, or recover from a backup instead.
     """
 
 
-class NoRowsError(RefusedError):
+class NoRowImagesError(UndoRefusedError):
     """A transaction cannot be undone, because it changed `tables` through a logged SQL statement
     instead of row events, so the binlog lacks the former row values.
     """

@@ -14,7 +14,7 @@ file.
 """
 
 
-def search(
+def search_binlog(
     api: AdminClient,
     channel: str,
     given: Mapping[str, str],

@@ -22,11 +22,15 @@ from kingbus.procedures.mistakes.log.found import (
     transaction_time,
 )
 from kingbus.procedures.mistakes.log.later_ddl import DdlStatementReader, LoggedDdl
-from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.selection import RELAY_BEHIND_HINT, Selection, select
-from kingbus.procedures.mistakes.summary import Summary
-from kingbus.procedures.progress import Update
+from kingbus.procedures.mistakes.selection import (
+    RELAY_BEHIND_HINT,
+    TransactionSelection,
+    find_selected_transactions,
+)
+from kingbus.procedures.mistakes.summary import SelectionSummary
+from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.search.limits import SearchWarningCode
 from kingbus.search.question import SEARCH_RESULTS_MAX, format_transaction_set, transactions
 from kingbus.statements.statement import DDL, Table
@@ -55,11 +59,11 @@ class RelayLogClient:
         name.
         """
 
-    def received(self) -> GtidSet:
+    def fetch_received_gtids(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)
         return GtidSet.parse(status["executed_gtid_set"])
 
-    def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
+    def wait_and_get_missing_gtids(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
         """Wait a few seconds for the relay to receive the GTIDs that a server has `executed`, and
         return the GTIDs that the relay still lacks.
         """
@@ -71,17 +75,19 @@ class RelayLogClient:
                 executed.add(uuid, tag, last, last)
         give_up_at = time.monotonic() + _CATCH_UP_SECONDS_MAX
         while True:
-            lacking = executed.subtract(self.received())
+            lacking = executed.subtract(self.fetch_received_gtids())
             if not lacking or time.monotonic() > give_up_at:
                 return lacking
             time.sleep(0.05)
 
-    def find(self, texts: Sequence[str]) -> list[FoundTransaction]:
+    def find_by_gtids(self, texts: Sequence[str]) -> list[FoundTransaction]:
         """Find all transactions with these GTIDs, oldest first. Raises KingbusError."""
-        return self.select(Selection(gtids=transactions(",".join(texts))), Summary(), GtidSet())
+        return self.find_selected_transactions(
+            TransactionSelection(gtids=transactions(",".join(texts))), SelectionSummary(), GtidSet()
+        )
 
-    def select(
-        self, selection: Selection, summary: Summary, lacking: GtidSet
+    def find_selected_transactions(
+        self, selection: TransactionSelection, summary: SelectionSummary, lacking: GtidSet
     ) -> list[FoundTransaction]:
         """Search the relay's binlog for the transactions that the operator has selected by GTID,
         time, table or connection.
@@ -95,9 +101,11 @@ class RelayLogClient:
                 f"transactions of the server: {escape_and_truncate(str(lacking), 200)}",
                 hint=RELAY_BEHIND_HINT,
             )
-        return select(self._api, self._channel, selection, summary)
+        return find_selected_transactions(self._api, self._channel, selection, summary)
 
-    def among(self, gtids: GtidSet, *, limit: int) -> tuple[list[FoundTransaction], bool]:
+    def find_oldest_in_gtid_set(
+        self, gtids: GtidSet, *, limit: int
+    ) -> tuple[list[FoundTransaction], bool]:
         """Find the oldest `limit` transactions of a GTID set in the relay's binlog. Also return
         whether part of the set falls into a gap, a range for which the relay has no binlog files.
 
@@ -106,10 +114,10 @@ class RelayLogClient:
         text = format_transaction_set(gtids)
         if not 0 < len(text) < _GTID_SET_CHARS_MAX:
             return [], False
-        found, last = self._search(gtid=text, limit=limit)
+        found, last = self._search_binlog(gtid=text, limit=limit)
         return found, SearchWarningCode.GAP in derive_search_warning_codes(last)
 
-    def read(
+    def stream_transactions(
         self,
         found: Sequence[FoundTransaction],
         into: TransactionReader,
@@ -121,9 +129,11 @@ class RelayLogClient:
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
             for at in range(0, len(of_file), _RANGES_PER_REQUEST):
-                self._read(deque(of_file[at : at + _RANGES_PER_REQUEST]), into, advance)
+                self._read_transactions_of_file(
+                    deque(of_file[at : at + _RANGES_PER_REQUEST]), into, advance
+                )
 
-    def _read(
+    def _read_transactions_of_file(
         self,
         ahead: deque[FoundTransaction],
         into: TransactionReader,
@@ -140,12 +150,12 @@ class RelayLogClient:
             while at < len(data):
                 if not left:
                     left = ahead[0]["size"]
-                    into.begin(ahead.popleft()["gtid"], has_checksums=has_checksums)
+                    into.begin_transaction(ahead.popleft()["gtid"], has_checksums=has_checksums)
                 part = data[at : at + left]
-                into.take(part)
+                into.feed(part)
                 at, left = at + len(part), left - len(part)
                 if not left:
-                    into.end()
+                    into.end_transaction()
             advance(len(data))
 
         file = ahead[0]["file"]
@@ -159,14 +169,16 @@ class RelayLogClient:
                 f"file {file}"
             )
 
-    def read_later_transactions(self, first: FoundTransaction, into: LaterLog, bar: Update) -> None:
+    def read_later_transactions(
+        self, first: FoundTransaction, into: LaterChangeCollector, bar: ProgressBarUpdate
+    ) -> None:
         """Stream from the relay all transactions after `first` that may have changed the tables
         which `into` watches, and pass their events to `into`.
         """
 
         def take(line: Mapping[str, Any]) -> None:
             if "data" in line:
-                into.cutter.take(base64.b64decode(line["data"]))
+                into.cutter.feed(base64.b64decode(line["data"]))
             else:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(
@@ -175,7 +187,7 @@ class RelayLogClient:
                     total=line["size"],
                 )
 
-        names = format_table_patterns(into.names)
+        names = format_table_patterns(into.all_table_names)
         self._api.get_binlog_since(
             take,
             file=first["file"],
@@ -184,9 +196,9 @@ class RelayLogClient:
             channel=self._channel,
             seconds=RESPONSE_LINE_SECONDS_MAX,
         )
-        into.cutter.end()
+        into.cutter.check_stream_complete()
 
-    def after(
+    def iter_transactions_after(
         self,
         first: FoundTransaction,
         gtids: GtidSet,
@@ -206,7 +218,7 @@ class RelayLogClient:
             asked = later if is_short else _fill_gtid_gaps(later)
             text, limit = format_transaction_set(asked), page + asked.count() - later.count()
             gtid = text if len(text) < _GTID_SET_CHARS_MAX else None
-            found, last = self._search(
+            found, last = self._search_binlog(
                 gtid=gtid,
                 limit=min(limit, _SEARCH_RESULTS_MAX) if gtid else SEARCH_RESULTS_MAX,
                 **conditions,
@@ -225,7 +237,7 @@ class RelayLogClient:
         """Find the DDL that began at most `seconds` before the transaction `first`."""
         end = transaction_time(first) + timedelta(seconds=1)
         since = (end - timedelta(seconds=seconds)).isoformat()
-        found, _ = self._search(kind=DDL, from_=since, to=end.isoformat())
+        found, _ = self._search_binlog(kind=DDL, from_=since, to=end.isoformat())
         return [hit for hit in found if is_logged_after(first, hit)]
 
     def _gtids_after_transaction(self, first: FoundTransaction, executed: GtidSet) -> GtidSet:
@@ -254,7 +266,9 @@ class RelayLogClient:
         if not later:
             return [], ""
         text = format_transaction_set(later)
-        found, last = self._search(kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None)
+        found, last = self._search_binlog(
+            kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
+        )
         unseen = (
             "the log has a gap"
             if SearchWarningCode.GAP in derive_search_warning_codes(last)
@@ -277,7 +291,7 @@ class RelayLogClient:
         later = self._gtids_after_transaction(first, executed)
         for start in dict.fromkeys(starts):
             text = format_transaction_set(executed.subtract(GtidSet.parse(start)))
-            found, last = self._search(
+            found, last = self._search_binlog(
                 kind=DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
             )
             if not (last["is_cut"] or SearchWarningCode.GAP in derive_search_warning_codes(last)):
@@ -289,7 +303,9 @@ class RelayLogClient:
     def find_ddl_in_gtid_set(self, gtids: GtidSet) -> list[FoundTransaction]:
         """Search the relay's binlog for the transactions in `gtids` that are DDL statements."""
         asked = _fill_gtid_gaps(gtids)
-        found = self._search(kind=DDL, gtid=format_transaction_set(asked))[0] if asked else []
+        found = (
+            self._search_binlog(kind=DDL, gtid=format_transaction_set(asked))[0] if asked else []
+        )
         return [hit for hit in found if is_in_gtid_set(hit, gtids)]
 
     def read_ddl_statements(
@@ -311,10 +327,10 @@ class RelayLogClient:
             or any(name.casefold().startswith(prefixes) for name in ddl["tables"])
         ]
         into = DdlStatementReader(near)
-        self.read(near, into)
+        self.stream_transactions(near, into)
         return into.logged
 
-    def _search(self, **conditions: Any) -> tuple[list[FoundTransaction], Mapping[str, Any]]:
+    def _search_binlog(self, **conditions: Any) -> tuple[list[FoundTransaction], Mapping[str, Any]]:
         found: list[FoundTransaction] = []
         last = self._api.get_binlog_find(
             lambda line: found.append(line["found"]) if "found" in line else None,

@@ -13,7 +13,11 @@ from kingbus.procedures.mistakes.comparison import (
     fingerprint,
     value_matches_backup_sql,
 )
-from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name, quoted
+from kingbus.procedures.mistakes.shapes import (
+    TableStructure,
+    quote_qualified_name,
+    quote_table_name,
+)
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
 from kingbus.rows.sessions import NULL
@@ -24,14 +28,14 @@ from kingbus.texts import escape_and_truncate
 _LOOKUP_QUERY_CHARS: Final = 500_000
 
 
-class TouchedRow(NamedTuple):
+class RowBeforeAndAfter(NamedTuple):
     """One row's values before and after the unwanted transactions. An empty image means that the
     row did not exist at that time.
     """
 
-    former: RowImage
-    left: RowImage
-    copies: int
+    before_image: RowImage
+    after_image: RowImage
+    expected_count: int
     """The number of identical rows with these values that the server must have, which can exceed 1
     in a table without a key.
     """
@@ -66,31 +70,37 @@ class RowLookup:
             if at in self._key or not column.is_generated
         ]
 
-    def name_of(self, row: TouchedRow) -> str:
-        image = row.former or row.left
+    def format_row_key(self, row: RowBeforeAndAfter) -> str:
+        image = row.before_image or row.after_image
         return escape_and_truncate(", ".join(image[at] for at in self._key or self._compared), 100)
 
-    def differing(self, rows: Iterable[TouchedRow]) -> Iterator[TouchedRow]:
+    def find_unrestored_rows(
+        self, rows: Iterable[RowBeforeAndAfter]
+    ) -> Iterator[RowBeforeAndAfter]:
         """Yield the rows that the recovered server does not have with their values from before the
         unwanted transactions.
         """
-        alike: dict[tuple[int, ...], list[TouchedRow]] = {}
+        alike: dict[tuple[int, ...], list[RowBeforeAndAfter]] = {}
         for row in rows:
-            known = (at for at in self._compared if row.former[at]) if row.former else self._key
+            known = (
+                (at for at in self._compared if row.before_image[at])
+                if row.before_image
+                else self._key
+            )
             alike.setdefault(tuple(known), []).append(row)
         for places, group in alike.items():
             for row, count in zip(group, self._count_matching_rows(places, group), strict=True):
-                if not row.former:
+                if not row.before_image:
                     if count:
                         yield row
                 elif (
-                    count < row.copies
+                    count < row.expected_count
                     and not self._ask(f"SELECT {self._is_restored_sql(row)}")[0][0]
                 ):
                     yield row
 
     def find_rows_without_parent(
-        self, rows: Sequence[TouchedRow], key: ForeignKey
+        self, rows: Sequence[RowBeforeAndAfter], key: ForeignKey
     ) -> Iterator[str]:
         """Yield at most one value of the foreign key `key` for which the restored server has child
         rows but no parent row. This table may be the key's child or its parent.
@@ -102,13 +112,19 @@ class RowLookup:
         if key.child == self._shape.table:
             places = column_indexes(self._shape, key.columns)
             pairs += (
-                (_values_at_indexes(row.former, places), _values_at_indexes(row.left, places))
+                (
+                    _values_at_indexes(row.before_image, places),
+                    _values_at_indexes(row.after_image, places),
+                )
                 for row in rows
             )
         if key.parent == self._shape.table:
-            places = column_indexes(self._shape, key.referenced)
+            places = column_indexes(self._shape, key.referenced_columns)
             pairs += (
-                (_values_at_indexes(row.left, places), _values_at_indexes(row.former, places))
+                (
+                    _values_at_indexes(row.after_image, places),
+                    _values_at_indexes(row.before_image, places),
+                )
                 for row in rows
             )
         values = {
@@ -116,19 +132,24 @@ class RowLookup:
         }
         if not values:
             return
-        columns = [f"c.{quoted(name)}" for name in key.columns]
+        columns = [f"c.{quote_qualified_name(name)}" for name in key.columns]
         for found in self._ask(
             f"SELECT {', '.join(columns)} FROM {quote_table_name(key.child)} c"
             f" WHERE {_in_list_sql(columns, values)}"
-            f" AND NOT {_row_exists_sql(key.parent, key.referenced, columns)} LIMIT 1"
+            f" AND NOT {_row_exists_sql(key.parent, key.referenced_columns, columns)} LIMIT 1"
         ):
             yield escape_and_truncate(", ".join(map(str, found)), 100)
 
-    def _count_matching_rows(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
+    def _count_matching_rows(
+        self, places: Sequence[int], rows: Sequence[RowBeforeAndAfter]
+    ) -> list[int]:
         """Count, for each row, the server's rows that have the same values in the columns at
         `places`.
         """
-        images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
+        images, names = (
+            [row.before_image or row.after_image for row in rows],
+            [c.quoted for c in self._columns],
+        )
         digests, own = (
             list(self._query_row_digests(places, images)),
             self._row_digest_sql(places, names),
@@ -163,7 +184,7 @@ class RowLookup:
         terms = ",".join(f"IFNULL(CONCAT({each}),'-')" for each in parts)
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
-    def _is_restored_sql(self, row: TouchedRow) -> str:
+    def _is_restored_sql(self, row: RowBeforeAndAfter) -> str:
         """Build an SQL condition that is true if the restored server has a row with its values from
         before the unwanted transactions.
 
@@ -171,7 +192,7 @@ class RowLookup:
         parent row that is gone. That is accepted only for a foreign key whose value the unwanted
         transactions did not change.
         """
-        former, left, shape = row.former, row.left, self._shape
+        former, left, shape = row.before_image, row.after_image, self._shape
         changed = [at for at, value in enumerate(left) if value != former[at]]
         terms = {
             at: value_matches_backup_sql(column, former[at])
@@ -179,7 +200,7 @@ class RowLookup:
             if former[at] and (at in self._compared or at in changed)
         }
         excuses = []
-        for key in shape.parents:
+        for key in shape.foreign_keys_to_parents:
             places = column_indexes(shape, key.columns)
             values = _values_at_indexes(former, places)
             is_moved = key.on_update and not set(places).isdisjoint(self._key)
@@ -189,7 +210,7 @@ class RowLookup:
                 or is_moved
             ):
                 continue
-            is_gone = f"NOT {_row_exists_sql(key.parent, key.referenced, values)}"
+            is_gone = f"NOT {_row_exists_sql(key.parent, key.referenced_columns, values)}"
             if key.on_delete not in {"", "SET NULL"}:
                 is_there = _row_exists_sql(
                     shape.table, shape.key, _values_at_indexes(former, self._key)
@@ -200,7 +221,7 @@ class RowLookup:
         by_key = (f"{self._columns[at].quoted} = {former[at]}" for at in self._key if former[at])
         where = " AND ".join([*by_key, *terms.values()]) or "TRUE"
         count = f"(SELECT COUNT(*) FROM {quote_table_name(shape.table)} WHERE {where})"
-        return " OR ".join([f"{count} >= {row.copies}", *excuses])
+        return " OR ".join([f"{count} >= {row.expected_count}", *excuses])
 
 
 def _values_at_indexes(image: Sequence[str], places: Sequence[int]) -> list[str]:
@@ -217,5 +238,8 @@ def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def _row_exists_sql(table: Table, names: Sequence[str], values: Sequence[str]) -> str:
-    terms = (f"p.{quoted(name)} = {value}" for name, value in zip(names, values, strict=True))
+    terms = (
+        f"p.{quote_qualified_name(name)} = {value}"
+        for name, value in zip(names, values, strict=True)
+    )
     return f"EXISTS (SELECT 1 FROM {quote_table_name(table)} p WHERE {' AND '.join(terms)})"

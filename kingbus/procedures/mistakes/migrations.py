@@ -37,19 +37,24 @@ def read_ddl_timeline(
     # Consider every altered table in the same schemas, because the parent tables of foreign keys
     # are not known yet.
     changed = {table for ddl in later for table in ddl.statement.tables}
-    courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
+    courses = [
+        timeline.schema_history(each, 0) for each in changed if _schema_of(str(each)) in schemas
+    ]
     # Also examine the changed tables that were dropped since, because such a table may have been
     # the shadow table of an abandoned online schema change.
-    dropped = [it for it in courses if not it.table and any(str(n) in names for n in it.names)]
+    dropped = [
+        it for it in courses if not it.table and any(str(n) in names for n in it.table_names)
+    ]
     wanting = dropped + [
         course
         for course in courses
-        if course.needs_earlier or any(step.statement.may_drop_constraint for step in course.steps)
+        if course.needs_older_ddl
+        or any(step.statement.may_drop_constraint for step in course.steps)
     ]
     replaced = set(find_replaced_tables(timeline))
-    wanting += [course for course in courses if replaced.intersection(course.names)]
+    wanting += [course for course in courses if replaced.intersection(course.table_names)]
     if wanting and not known:
-        is_own = any(str(name) in names for course in wanting for name in course.names)
+        is_own = any(str(name) in names for course in wanting for name in course.table_names)
         earlier = history.find_earlier_ddl(own[0], executed, reads_archive=is_own)
         known = history.read_ddl_statements(earlier, schemas)
     if known:
@@ -57,7 +62,7 @@ def read_ddl_timeline(
 
     timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen
     for point, ddl in enumerate(later, timeline.start + 1):
-        at = bisect_left(own, x=True, lo=1, key=partial(is_logged_after, other=ddl.found))
+        at = bisect_left(own, x=True, lo=1, key=partial(is_logged_after, other=ddl.transaction))
         if at < len(own):
             timeline.own_points[own[at]["gtid"]] = point
     return timeline

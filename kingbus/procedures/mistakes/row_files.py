@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
-from kingbus.procedures.mistakes.data_migrations import DataMigration
+from kingbus.procedures.mistakes.data_migrations import SuspectedDataMigration
 from kingbus.procedures.mistakes.shapes import TableStructure
 
 
@@ -28,7 +28,9 @@ def write_rows_to_json_file(purpose: str, rows: Iterable[Mapping[str, object]]) 
 
 
 def list_rows_needing_backfill(
-    shape: TableStructure, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
+    shape: TableStructure,
+    migrations: Iterable[SuspectedDataMigration],
+    rows: Iterable[Mapping[str, str]],
 ) -> Iterator[dict[str, object]]:
     """Yield the table name, the key and the columns to fill for each restored row that a later
     backfill has missed. Yield nothing if none of the `migrations` concerns this table.
@@ -37,7 +39,7 @@ def list_rows_needing_backfill(
     together identify the row.
     """
     own = [each for each in migrations if each.table == shape.table]
-    columns = sorted({name for each in own for name in each.columns})
+    columns = sorted({name for each in own for name in each.affected_columns})
     for row in rows if own else ():
         key = {
             name: it

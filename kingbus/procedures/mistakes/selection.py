@@ -15,9 +15,9 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.finding import search
+from kingbus.procedures.mistakes.finding import search_binlog
 from kingbus.procedures.mistakes.log.found import FoundTransaction, gtid_set_of_transactions
-from kingbus.procedures.mistakes.summary import Summary
+from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.limits import SearchWarningCode
 from kingbus.search.question import (
@@ -56,7 +56,7 @@ _HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Selection:
+class TransactionSelection:
     """The criteria that select transactions. A transaction must match all of them.
 
     The keys of `conditions` are the parameter names of `GET /binlog/find`.
@@ -64,14 +64,14 @@ class Selection:
 
     gtids: GtidSet | None = None
     conditions: Mapping[str, str] = field(default_factory=dict)
-    is_received: bool = False
+    is_relay_caught_up: bool = False
     """Whether the relay node is known to have received all transactions that could match, so that
     its warning about lagging behind the source can be ignored.
     """
 
 
-def select(
-    api: AdminClient, channel: str, selection: Selection, summary: Summary
+def find_selected_transactions(
+    api: AdminClient, channel: str, selection: TransactionSelection, summary: SelectionSummary
 ) -> list[FoundTransaction]:
     """Find all selected transactions, oldest first, each with its file and the fields in
     `_KEPT_TRANSACTION_FIELDS`.
@@ -91,7 +91,7 @@ def select(
         if gtids is None
         else [given | {"gtid": text} for text in _split_gtid_set_for_requests(gtids)]
     )
-    lasts = [search(api, channel, part, collected.take) for part in parts]
+    lasts = [search_binlog(api, channel, part, collected.add_result_line) for part in parts]
     if any(last["is_cut"] for last in lasts):
         raise _too_many_matches_error(collected.count - 1)
     collected.fill_summary(summary)
@@ -117,7 +117,7 @@ def select(
     return found
 
 
-def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> None:
+def _check_search_complete(last: Mapping[str, Any], selection: TransactionSelection) -> None:
     """Raise KingbusError if the final line of a binlog search (`last`) has a warning which means
     that matching transactions may have been missed. A warning of an unknown kind counts too.
     """
@@ -128,7 +128,7 @@ def _check_search_complete(last: Mapping[str, Any], selection: Selection) -> Non
         # has a `BEFORE_LOG` warning.
         if code in _HARMLESS_WARNINGS or code == SearchWarningCode.NO_ARCHIVE:
             continue
-        if code == SearchWarningCode.BEHIND and selection.is_received:
+        if code == SearchWarningCode.BEHIND and selection.is_relay_caught_up:
             continue
         raise KingbusError(
             f"the selection is not certain to include all matching transactions: {warning['text']}",
@@ -201,7 +201,7 @@ def _rank_binlog_files(
             hint="select the transactions by time, table or connection instead of by GTID",
         )
     lines: list[Mapping[str, Any]] = []
-    search(api, channel, {"gtid": text}, lines.append)
+    search_binlog(api, channel, {"gtid": text}, lines.append)
     files = {line["found"]["file"]: at for at, line in enumerate(lines) if "found" in line}
     if files.keys() != samples.keys():
         raise KingbusError("a binlog file was purged during the search", hint="repeat the command")
@@ -213,7 +213,7 @@ class _SearchResults:
     many.
     """
 
-    def __init__(self, selection: Selection) -> None:
+    def __init__(self, selection: TransactionSelection) -> None:
         self.found: list[FoundTransaction] = []
         self.count = 0
         self._is_searched = bool(selection.conditions)
@@ -223,7 +223,7 @@ class _SearchResults:
         self._rows: Counter[str] = Counter()
         self._uncounted = self._xa = 0
 
-    def take(self, line: Mapping[str, Any]) -> None:
+    def add_result_line(self, line: Mapping[str, Any]) -> None:
         if (hit := line.get("found")) is None:
             return
         self.count += 1
@@ -259,7 +259,7 @@ class _SearchResults:
                 "the search conditions"
             )
 
-    def fill_summary(self, summary: Summary) -> None:
+    def fill_summary(self, summary: SelectionSummary) -> None:
         times = [each["time"] for each in self.found if each["time"]]
         summary.transactions = len(self.found)
         summary.first = min(times, key=datetime.fromisoformat, default=None)

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.rows.definitions import Definition, definitions
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.rows.definitions import ColumnDefinition, fetch_column_definitions
 from kingbus.servers.foreign_keys import (
     FOREIGN_KEY_COLUMNS_QUERY,
     FOREIGN_KEY_RULES_QUERY,
@@ -77,32 +77,32 @@ class TableStructure:
     """The current definition of a table. The column names in its keys are in lower case."""
 
     table: Table
-    columns: Sequence[Definition] = ()
+    columns: Sequence[ColumnDefinition] = ()
     key: tuple[str, ...] = ()
     """The columns of the first unique key that does not allow NULL; empty if there is no such
     key.
     """
-    key_index: str = ""
-    unique: tuple[tuple[str, ...], ...] = ()
-    computed_unique: tuple[str, ...] = ()
+    key_index_name: str = ""
+    unique_keys: tuple[tuple[str, ...], ...] = ()
+    computed_unique_key_names: tuple[str, ...] = ()
     """The names of unique keys over prefixes, expressions or generated columns."""
     triggers: tuple[Trigger, ...] = ()
-    shows_triggers: bool = True
-    parents: tuple[ForeignKey, ...] = ()
-    children: tuple[ForeignKey, ...] = ()
-    descendants: tuple[ForeignKey, ...] = ()
+    are_triggers_visible: bool = True
+    foreign_keys_to_parents: tuple[ForeignKey, ...] = ()
+    foreign_keys_from_children: tuple[ForeignKey, ...] = ()
+    descendant_foreign_keys: tuple[ForeignKey, ...] = ()
     """The foreign keys of the table's child tables, of their children, and so on."""
 
 
-def quoted(*names: str) -> str:
+def quote_qualified_name(*names: str) -> str:
     return ".".join(map(quote_sql_identifier, names))
 
 
 def quote_table_name(table: Table) -> str:
-    return quoted(table.schema, table.name)
+    return quote_qualified_name(table.schema, table.name)
 
 
-class Catalogue:
+class SchemaReader:
     """Reads table definitions, triggers and foreign keys from a server's information_schema."""
 
     def __init__(self, ask: QueryFunction, grants: Grants, *, is_mariadb: bool) -> None:
@@ -113,8 +113,8 @@ class Catalogue:
             ask(FOREIGN_KEY_COLUMNS_QUERY, ()), ask(FOREIGN_KEY_RULES_QUERY, ())
         )
 
-    def shape(self, table: Table) -> TableStructure | None:
-        """Read a table's definition, and raise RefusedError if changes to the table cannot be
+    def read_undoable_table(self, table: Table) -> TableStructure | None:
+        """Read a table's definition, and raise UndoRefusedError if changes to the table cannot be
         undone.
 
         Return None for a sequence, because an undo never sets back a sequence or an AUTO_INCREMENT
@@ -122,7 +122,7 @@ class Catalogue:
         """
         found = self._read_table_engine(table)
         if not found:
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the table {table} does not exist at the target server, or this MySQL user lacks "
                 "the privilege to see it"
             )
@@ -131,16 +131,16 @@ class Catalogue:
             return None
         self.check_not_system_versioned(table)
         if transactions != "YES":
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the storage engine of {table} ({engine or type_}) has no transactions, so an "
                 "undo could stop halfway"
             )
         return self.read_table_structure(table)
 
     def check_not_system_versioned(self, table: Table) -> None:
-        """Raise RefusedError for a system-versioned table."""
+        """Raise UndoRefusedError for a system-versioned table."""
         if self._is_mariadb and "SYSTEM VERSIONED" in self._read_table_types(table).values():
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
                 hint="to see the table's former rows, query it with FOR SYSTEM_TIME ALL",
             )
@@ -148,12 +148,14 @@ class Catalogue:
     def is_readable(self, table: Table) -> bool:
         """Tell whether `table` is an ordinary table that this user may read."""
         return (
-            self.grants.allow("SELECT", table)
+            self.grants.has_privilege("SELECT", table)
             and "BASE TABLE" in self._read_table_types(table).values()
         )
 
     def read_table_structure(self, table: Table) -> TableStructure:
-        """Read the definition of an existing table, whatever its engine. Raises InexactError."""
+        """Read the definition of an existing table, whatever its engine. Raises
+        NotReproducibleInSqlError.
+        """
         names = (table.schema, table.name)
         parts = self._ask(
             "SELECT index_name, column_name, nullable, sub_part FROM information_schema.statistics"
@@ -170,26 +172,30 @@ class Catalogue:
         }
         with_null = {index for index, _, null, _ in parts if null}
         key_index = next((index for index in unique if index not in with_null), "")
-        columns = self.columns(table)
+        columns = self.read_column_definitions(table)
         stored = {each.name for each in columns if not each.is_generated}
         computed = {index for index, name, _, prefix in parts if prefix or name not in stored}
         return TableStructure(
             table=table,
             columns=columns,
             key=unique.get(key_index, ()),
-            key_index=key_index,
-            unique=tuple(unique.values()),
-            computed_unique=tuple(sorted(computed)),
-            triggers=self.triggers(table),
-            shows_triggers=self.grants.allow("TRIGGER", table),
-            parents=tuple(key for key in self.foreign_keys if key.child == table),
-            children=tuple(key for key in self.foreign_keys if key.parent == table),
-            descendants=self._descendant_foreign_keys(table),
+            key_index_name=key_index,
+            unique_keys=tuple(unique.values()),
+            computed_unique_key_names=tuple(sorted(computed)),
+            triggers=self.read_triggers(table),
+            are_triggers_visible=self.grants.has_privilege("TRIGGER", table),
+            foreign_keys_to_parents=tuple(key for key in self.foreign_keys if key.child == table),
+            foreign_keys_from_children=tuple(
+                key for key in self.foreign_keys if key.parent == table
+            ),
+            descendant_foreign_keys=self._descendant_foreign_keys(table),
         )
 
-    def columns(self, table: Table) -> list[Definition]:
-        """Read a table's column definitions. Raises InexactError."""
-        return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
+    def read_column_definitions(self, table: Table) -> list[ColumnDefinition]:
+        """Read a table's column definitions. Raises NotReproducibleInSqlError."""
+        return fetch_column_definitions(
+            self._ask, table.schema, table.name, is_mariadb=self._is_mariadb
+        )
 
     def read_first_index_columns(self, table: Table) -> set[str]:
         """Return the lower-case name of the first column of each of the table's indexes."""
@@ -215,12 +221,12 @@ class Catalogue:
         if doubt := self._why_may_be_view(name, listed):
             return doubt
         for table in listed:
-            if not self.grants.allow("TRIGGER", table):
+            if not self.grants.has_privilege("TRIGGER", table):
                 return (
                     "whose triggers this MySQL user cannot see without TRIGGER ON "
                     f"{quote_table_name(table)}"
                 )
-            for trigger in self.triggers(table):
+            for trigger in self.read_triggers(table):
                 if trigger.may_write:
                     return f"a table whose trigger {trigger.name} may change other tables"
         return ""
@@ -256,12 +262,12 @@ class Catalogue:
         ahead, seen = [(table, kinds)], {table}
         while ahead:
             at, fired = ahead.pop()
-            if not self.grants.allow("TRIGGER", at):
+            if not self.grants.has_privilege("TRIGGER", at):
                 return (
                     f"this user cannot see the triggers of {at} "
                     f"without TRIGGER ON {quote_table_name(at)}"
                 )
-            for trigger in self.triggers(at):
+            for trigger in self.read_triggers(at):
                 if trigger.kind not in fired or not trigger.may_write:
                     continue
                 used = tables_used(trigger.body, at.schema)
@@ -312,11 +318,11 @@ class Catalogue:
         if "VIEW" in listed.values():
             return "which is a view"
         # If the user can see the whole schema, an unlisted name is a temporary table or an alias.
-        if listed or self.grants.allow("SELECT", Table(name.schema, "")):
+        if listed or self.grants.has_privilege("SELECT", Table(name.schema, "")):
             return ""
         return (
             "a table or view that this MySQL user cannot see without SELECT, TRIGGER ON "
-            f"{quoted(name.schema)}.*"
+            f"{quote_qualified_name(name.schema)}.*"
         )
 
     def _descendant_foreign_keys(self, table: Table) -> tuple[ForeignKey, ...]:
@@ -325,7 +331,7 @@ class Catalogue:
             tables |= more
         return tuple(key for key in self.foreign_keys if key.parent in tables)
 
-    def triggers(self, table: Table) -> tuple[Trigger, ...]:
+    def read_triggers(self, table: Table) -> tuple[Trigger, ...]:
         found = self._ask(
             "SELECT trigger_name, event_manipulation, action_statement, sql_mode LIKE '%%ORACLE%%'"
             " FROM information_schema.triggers"

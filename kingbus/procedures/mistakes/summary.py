@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(slots=True, kw_only=True)
-class Summary:
+class SelectionSummary:
     """A summary of selected transactions. The fields are the keys that `--json` prints.
 
     `first` and `last` are the earliest and the latest commit time.

@@ -11,9 +11,9 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared import statements
-from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
     PromotionError,
@@ -24,12 +24,12 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.procedures.shared.read_only import has_started_read_only, would_write_without_semi_sync
 from kingbus.procedures.shared.record import PromotionRecordStore, parse_promotion_record
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.errors import ServerError, ServerLostError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.promotion import (
     OPEN,
@@ -40,19 +40,19 @@ from kingbus.state.promotion import (
 )
 from kingbus.texts import quote_shell_word
 
-LOCK: Final = "kingbus_promotion"
+PROMOTION_LOCK_NAME: Final = "kingbus_promotion"
 """The name of the MySQL lock (GET_LOCK) that a command or the failover guard holds on a replica
 while promoting that replica to source.
 """
 _CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
-_RESTORE_WAIT_SECONDS: Final = 8
+_CALL_OFF_LOCK_WAIT_SECONDS: Final = 8
 LOGIN_SECONDS: Final = 2.0
 
 
 def call_off(
-    member: Member,
+    member: ClusterConnection,
     channel: str,
-    account: Account,
+    account: OperatorAccount,
     report: Callable[[str], None],
     *,
     only_if_abandoned: bool = False,
@@ -73,8 +73,12 @@ def call_off(
             hint=f"finish it instead, by running: kingbus source failover --to {to} --promote "
             f"{user}",
         )
-    with closing(account.at(record.candidate, login_seconds=LOGIN_SECONDS)) as candidate:
-        relay = Relay(member, Request(to=record.candidate, channel=channel))
+    with closing(
+        account.create_server_connection(record.candidate, login_seconds=LOGIN_SECONDS)
+    ) as candidate:
+        relay = PromotionRelayClient(
+            member, FailoverRequest(candidate_address=record.candidate, channel=channel)
+        )
         if (
             only_if_abandoned
             and record.state == PROMOTION_BEGUN
@@ -84,11 +88,11 @@ def call_off(
                 f"another command or guard may be promoting {record.candidate} right now"
             )
         records = PromotionRecordStore(member, channel)
-        record = records.advance(record, PROMOTION_CALLING_OFF)
+        record = records.record_promotion_state(record, PROMOTION_CALLING_OFF)
         confirm = partial(records.check_is_latest_promotion, record)
         state = relay.state()
         reopened = partial(relay.record_source_writable_again, state)
-        notes = restore(
+        notes = restore_servers(
             record,
             state,
             account,
@@ -96,33 +100,33 @@ def call_off(
             report,
             confirm=confirm,
             reopened=reopened,
-            suspect=relay.suspect,
+            suspect=relay.report_start_and_check_row_loss,
         )
-        records.advance(record, PROMOTION_CALLED_OFF)
+        records.record_promotion_state(record, PROMOTION_CALLED_OFF)
     report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
     return notes
 
 
-def _may_still_be_running(candidate: Server, relay: Relay) -> bool:
+def _may_still_be_running(candidate: Server, relay: PromotionRelayClient) -> bool:
     """Return whether another process may still be promoting the replica `candidate`, as shown by
     its promotion lock. If the relay can reach the replica but this host cannot, assume so.
     """
     try:
-        return not candidate.holds(LOCK)
+        return not candidate.acquire_named_lock(PROMOTION_LOCK_NAME)
     except ServerLostError:
         return relay.can_reach(candidate.address)
 
 
-def restore(
+def restore_servers(
     record: PromotionRecord,
     relay: RelayState,
-    account: Account,
+    account: OperatorAccount,
     candidate: Server,
     report: Callable[[str], None],
     *,
     confirm: Callable[[], None],
     reopened: Callable[[str], None],
-    suspect: Callable[[Server, Facts], str],
+    suspect: Callable[[Server, DatabaseServerFacts], str],
 ) -> list[str]:
     """After a cancelled promotion, restore the old source's and the replica's earlier settings.
     Return notes about servers that could not be restored.
@@ -134,18 +138,20 @@ def restore(
     """
     notes = []
     for before in record.fenced:
-        if relay.is_changed and before.address == relay.former:
+        if relay.is_changed and before.address == relay.old_source_address:
             # Leave this server read-only. The relay had already switched away from it before the
             # cancelled promotion began, so it is not the source.
             continue
-        is_former = before.address == relay.former
+        is_former = before.address == relay.old_source_address
         if is_former and relay.is_rolled_back:
             notes.append(
                 f"the old source {before.address} stays read-only: it has lost transactions that "
                 "the relay has already received"
             )
             continue
-        with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
+        with closing(
+            account.create_server_connection(before.address, login_seconds=LOGIN_SECONDS)
+        ) as server:
             obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
         if not obstacles and "read_only" not in before.were_on:
             reopened(before.address)
@@ -170,7 +176,7 @@ def _lock_for_call_off(server: Server, confirm: Callable[[], None]) -> None:
     process holds the lock, nobody else completes the cancellation, and a long suspension makes its
     session time out.
     """
-    if not server.holds(_CALL_OFF_LOCK_NAME, seconds=_RESTORE_WAIT_SECONDS):
+    if not server.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS):
         raise ConcurrentPromotionError(
             f"another command or guard is calling the promotion off at {server.address}"
         )
@@ -183,9 +189,9 @@ def _restore_writability(
     relay: RelayState,
     report: Callable[[str], None],
     confirm: Callable[[], None],
-    suspect: Callable[[Server, Facts], str],
+    suspect: Callable[[Server, DatabaseServerFacts], str],
 ) -> list[str]:
-    identity = relay.former_uuid if before.address == relay.former else ""
+    identity = relay.former_uuid if before.address == relay.old_source_address else ""
     try:
         _lock_for_call_off(server, confirm)
         facts = look(server)
@@ -215,7 +221,7 @@ def _restore_writability(
                 )
             ]
         if restoring:
-            server.perform(restoring)
+            server.execute_statements(restoring)
             is_open = "read_only" not in before.were_on
             report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
     except ServerLostError as error:
@@ -234,7 +240,7 @@ def _resume_candidate_replication(
     """
     state = look(candidate)
     if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
-        candidate.perform(statements.disable_semi_sync_statements(state))
+        candidate.execute_statements(statements.disable_semi_sync_statements(state))
         report(f"switched semi-sync off again at {state.address}")
     if any(map(is_temporary, state.links)):
         return
@@ -242,5 +248,5 @@ def _resume_candidate_replication(
     for link in state.links:
         is_cut = link.applies and link.receives == "No" and not link.receive_error
         if is_cut and channel_connects_to(link, upstream):
-            candidate.ask(statements.start(state.dialect, link.name))
+            candidate.ask(statements.start_channel_statement(state.dialect, link.name))
             report(f"{state.address} receives from {link.address} again")

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     can_skip_fencing_old_source,
     is_candidate_already_promoted,
-    is_fenced,
+    is_old_source_fenced,
     list_channels_to_server,
     list_relay_or_source_channels,
     list_unclassified_channels,
@@ -25,12 +25,12 @@ from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import (
     CAUGHT_UP_LAG_SECONDS,
-    Flaw,
+    PromotionObstacleKind,
+    assess_promotion_fitness,
     channel_connects_to,
-    judge,
-    unlogged,
+    log_updates_off_obstacle,
 )
-from kingbus.state.instances import Instance
+from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SWITCHED
 from kingbus.texts import quote_shell_word
 
@@ -40,7 +40,7 @@ _UNREACHABLE_SOURCE_HINT: Final = (
 )
 
 
-def check(scene: PromotionSnapshot) -> None:
+def check(scene: PromotionObservations) -> None:
     """Raise PromotionError if continuing to promote the replica would be unsafe, for example
     because the old source cannot be made read-only or commits would be lost.
     """
@@ -66,15 +66,19 @@ def check(scene: PromotionSnapshot) -> None:
     for replaced in (old, *scene.upstreams):
         if replaced.state is not None:
             rights.check(
-                replaced.state, SEE_REPLICATION if is_fenced(scene, replaced) else rights.FENCE
+                replaced.state,
+                SEE_REPLICATION
+                if is_old_source_fenced(scene, replaced)
+                else rights.SET_READ_ONLY_PRIVILEGES,
             )
-    if scene.accepts_loss:
+    if scene.accepts_data_loss:
         return
     if old.reach is Reachability.HIDDEN and not (
         relay.is_changed or can_skip_fencing_old_source(scene)
     ):
         raise PromotionError(
-            f"the old source is alive, but cannot be made read-only from this host: {old.why}",
+            "the old source is alive, but cannot be made read-only "
+            f"from this host: {old.unreachable_reason}",
             hint=_UNREACHABLE_SOURCE_HINT,
         )
     if (
@@ -83,7 +87,8 @@ def check(scene: PromotionSnapshot) -> None:
         and not relay.is_changed
     ):
         raise PromotionError(
-            f"the old source {relay.former} is lost, and may have confirmed commits that the "
+            f"the old source {relay.old_source_address} is lost, "
+            "and may have confirmed commits that the "
             "relay lacks: " + relay.known_loss,
             hint="bring the old source or its disk back, so that the relay can fetch the "
             "missing commits; or add --accept-loss to promote without them",
@@ -91,14 +96,18 @@ def check(scene: PromotionSnapshot) -> None:
     _check_upstreams(scene)
 
 
-def _stays_read_only(scene: PromotionSnapshot) -> bool:
+def _stays_read_only(scene: PromotionObservations) -> bool:
     """Return whether the old source is read-only and may have lost rows in a crash, so that no
     guard would make it writable again.
     """
-    return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
+    return (
+        scene.may_old_source_lack_rows
+        and scene.old.state is not None
+        and not scene.old.state.is_writable
+    )
 
 
-def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
+def _would_fence_hide_restart(scene: PromotionObservations) -> bool:
     """Return whether making the old source read-only now could let a later cancellation make it
     writable, although it may have lost rows in a crash.
 
@@ -108,7 +117,7 @@ def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
     """
     old, record = scene.old, scene.relay.promotion
     if (
-        not scene.is_old_suspect
+        not scene.may_old_source_lack_rows
         or old.state is None
         or record is None
         or record.state != PROMOTION_BEGUN
@@ -116,10 +125,12 @@ def _would_fence_hide_restart(scene: PromotionSnapshot) -> bool:
         return False
     notes = (each for each in record.fenced if each.address == old.address)
     was_writable = any("read_only" not in each.were_on for each in notes)
-    return was_writable and has_started_read_only(old.state) and not is_fenced(scene, old)
+    return (
+        was_writable and has_started_read_only(old.state) and not is_old_source_fenced(scene, old)
+    )
 
 
-def check_candidate(scene: PromotionSnapshot) -> None:
+def check_candidate(scene: PromotionObservations) -> None:
     """Raise PromotionError if the replica is unfit to become the source, regardless of the old
     source's state.
     """
@@ -127,45 +138,57 @@ def check_candidate(scene: PromotionSnapshot) -> None:
     if new.unlogged and scene.upstreams and not is_candidate_already_promoted(scene):
         # Refuse a replica that has log_replica_updates off. The last transactions of its own
         # primary would be missing from its binary log, and so would never reach the relay.
-        _, reason, hint = unlogged(new)
+        _, reason, hint = log_updates_off_obstacle(new)
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in list_relay_or_source_channels(scene))
     # Judge the replica with a minimal record. The cluster's leader checks the remaining fields of
     # the server's real record when the promotion begins.
-    entry = Instance(
-        address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
+    entry = DatabaseInstance(
+        address=new.address,
+        identity=new.uuid,
+        may_promote=True,
+        suspect=scene.candidate_row_loss_reason,
     )
-    found = judge(
+    found = assess_promotion_fitness(
         entry, new, scene.verdict, ours=ours, waived=set(_tolerated_candidate_flaws(scene))
     )
     if found.verdict == "unfit":
         raise PromotionError(found.reason, hint=found.hint)
 
 
-def _tolerated_candidate_flaws(scene: PromotionSnapshot) -> Iterator[Flaw]:
+def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[PromotionObstacleKind]:
     """Yield the candidate's flaws that do not block this promotion, because the run repairs them,
     waits for them to pass, or is unaffected.
     """
     old, record = scene.old.state, scene.relay.promotion
     # Tolerate stopped replication, because the promotion starts, stops and adds channels itself.
-    yield Flaw.STOPPED
+    yield PromotionObstacleKind.STOPPED
     if not scene.by_guard:
-        yield from (Flaw.BLOCKED, Flaw.RESTORED)
+        yield from (PromotionObstacleKind.BLOCKED, PromotionObstacleKind.RESTORED)
     if required_semi_sync(scene) is None:
-        yield Flaw.PLUGIN
+        yield PromotionObstacleKind.PLUGIN
     if old is not None and old.binlog_filters == scene.new.binlog_filters:
-        yield Flaw.LOG_FILTERS
+        yield PromotionObstacleKind.LOG_FILTERS
     if scene.relay.is_changed and not scene.verdict.missing:
-        yield Flaw.UNLOGGED
+        yield PromotionObstacleKind.UNLOGGED
     if is_candidate_already_promoted(scene):
-        yield from set(Flaw) - {Flaw.UNSUPPORTED, Flaw.PRIVILEGES, Flaw.PLUGIN}
+        yield from set(PromotionObstacleKind) - {
+            PromotionObstacleKind.UNSUPPORTED,
+            PromotionObstacleKind.PRIVILEGES,
+            PromotionObstacleKind.PLUGIN,
+        }
     elif scene.relay.is_changed and record is not None and record.state == PROMOTION_SWITCHED:
         # Once the relay has switched to the promoted replica, tolerate its replication filters,
         # skipped errors and delay. Refusing the promotion now would leave every server read-only.
-        yield from (Flaw.FILTERS, Flaw.LOG_FILTERS, Flaw.SKIPS, Flaw.DELAYED)
+        yield from (
+            PromotionObstacleKind.FILTERS,
+            PromotionObstacleKind.LOG_FILTERS,
+            PromotionObstacleKind.SKIPS,
+            PromotionObstacleKind.DELAYED,
+        )
 
 
-def _check_upstreams(scene: PromotionSnapshot) -> None:
+def _check_upstreams(scene: PromotionObservations) -> None:
     """Refuse if a primary from which the candidate gets its data would stay writable."""
     new, relay = scene.new, scene.relay
     for old in scene.upstreams:
@@ -173,7 +196,7 @@ def _check_upstreams(scene: PromotionSnapshot) -> None:
         if old.reach is Reachability.HIDDEN or (old.reach is Reachability.LOST and is_heard):
             raise PromotionError(
                 f"{new.address} replicates from {old.address}, which is alive, but cannot be "
-                f"made read-only from here: {old.why}",
+                f"made read-only from here: {old.unreachable_reason}",
                 hint=_UNREACHABLE_SOURCE_HINT,
             )
     known = {new.address, new.uuid, *relay.own, *old_source_address_and_uuid(relay)}

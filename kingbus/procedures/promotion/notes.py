@@ -2,15 +2,15 @@
 I/O.
 """
 
-from kingbus.procedures.promotion.scene import PromotionSnapshot, list_unrelated_channels
+from kingbus.procedures.promotion.scene import PromotionObservations, list_unrelated_channels
 from kingbus.procedures.shared.observations import OldSourceState, Reachability
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
-from kingbus.servers.facts import Facts
-from kingbus.servers.server import Account
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.server import OperatorAccount
 from kingbus.source.choice.fitness import named
 
 
-def restart_notes(new: Facts, origin: str | None) -> list[str]:
+def restart_notes(new: DatabaseServerFacts, origin: str | None) -> list[str]:
     """Return a note if the new source would be read-only again after a restart.
 
     `origin` names the file that sets `read_only`, if known. A persisted value takes precedence over
@@ -23,7 +23,7 @@ def restart_notes(new: Facts, origin: str | None) -> list[str]:
     return [f"after a restart, {setting} makes {new.address} read-only again. {guard}"]
 
 
-def final_notes(scene: PromotionSnapshot, account: Account) -> list[str]:
+def build_final_operator_notes(scene: PromotionObservations, account: OperatorAccount) -> list[str]:
     """Return the final notes about the candidate's other channels and about the servers that it has
     replaced.
     """
@@ -41,12 +41,15 @@ def final_notes(scene: PromotionSnapshot, account: Account) -> list[str]:
     return notes
 
 
-def _old_source_notes(scene: PromotionSnapshot, old: OldSourceState, account: Account) -> list[str]:
+def _old_source_notes(
+    scene: PromotionObservations, old: OldSourceState, account: OperatorAccount
+) -> list[str]:
     state = old.state
     rejoin = f"`{account.command('rejoin', old.address)}` makes the old source a replica"
     if (semi_sync := scene.new.semi_sync) is not None and semi_sync.is_enabled:
         rejoin += (
-            f". Do not set {semi_sync.variable('enabled')} = OFF there yourself: that would "
+            f". Do not set {semi_sync.variable_name_for('enabled')} "
+            "= OFF there yourself: that would "
             "confirm waiting commits"
         )
     if state is None:

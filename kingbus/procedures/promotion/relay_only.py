@@ -8,9 +8,13 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import CandidateData, FailoverData
 from kingbus.errors import KingbusError
-from kingbus.procedures.loop import DeadlinePassedError, Loop, NotReadyError
-from kingbus.procedures.member import NO_REPLY, UNAVAILABLE, Member
-from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, Request
+from kingbus.procedures.loop import DeadlinePassedError, NotReadyError, PollingLoop
+from kingbus.procedures.member import (
+    HTTP_STATUS_NO_REPLY,
+    HTTP_STATUS_UNAVAILABLE,
+    ClusterConnection,
+)
+from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
 from kingbus.texts import quote_shell_word
 
 POLL_SECONDS = 1.0
@@ -37,8 +41,8 @@ class RelayFailover:
 
     def __init__(
         self,
-        member: Member,
-        request: Request,
+        member: ClusterConnection,
+        request: FailoverRequest,
         *,
         seconds: float,
         attach: Callable[[], None] | None,
@@ -47,7 +51,7 @@ class RelayFailover:
         self._member = member
         self._request = request
         self._attach = attach
-        self._loop = Loop(member, seconds, report, pause=POLL_SECONDS, quiet=0.0)
+        self._loop = PollingLoop(member, seconds, report, pause=POLL_SECONDS, quiet=0.0)
         self._reply: FailoverData | None = None
         self._has_attached = False
         self._missing = ""
@@ -62,7 +66,7 @@ class RelayFailover:
         Raises NotReadyError if the candidate is not ready by the deadline, and KingbusError for
         other failures.
         """
-        to = self._request.to
+        to = self._request.candidate_address
         try:
             self._loop.run(self._poll_and_switch_if_ready)
         except DeadlinePassedError as error:
@@ -87,9 +91,11 @@ class RelayFailover:
             try:
                 # The candidate may already be the source, if the relay switched by itself or this
                 # request is a retry.
-                self._reply = self._request.change(self._member.api, is_repeatable=True)
+                self._reply = self._request.switch_relay_to_candidate(
+                    self._member.api, is_repeatable=True
+                )
             except AdminApiError as error:
-                self._is_unsure |= error.status in {NO_REPLY, UNAVAILABLE}
+                self._is_unsure |= error.status in {HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE}
                 if error.status != SOURCE_REFUSED_HTTP_STATUS:
                     raise
                 # Compare again, because the refusal may only mean that the candidate did not catch
@@ -99,7 +105,7 @@ class RelayFailover:
                     raise
             else:
                 return None
-        if self._attach is not None and not self._has_attached and _is_detached(found):
+        if self._attach is not None and not self._has_attached and _needs_attaching_to_relay(found):
             self._attach()
             self._has_attached = True
         return self._describe_candidate(found)
@@ -108,13 +114,13 @@ class RelayFailover:
         """Ask the relay to compare the transactions of the prospective new source with its own.
         Raises KingbusError if that server is unfit to become the source.
         """
-        found = self._request.compare(self._member.api)
+        found = self._request.compare_candidate_with_relay(self._member.api)
         if found["verdict"] == "unfit":
             raise KingbusError(found["reason"], hint=found["hint"])
         return found
 
     def _describe_candidate(self, found: CandidateData) -> str:
-        to = self._request.to
+        to = self._request.candidate_address
         if found["verdict"] == "unreachable":
             return f"{to} does not answer: {found['reason']}"
         if _would_lose_transactions(found):
@@ -126,7 +132,7 @@ class RelayFailover:
         return f"{missing}{late}; {found['reason']}{hint}"
 
 
-def wait_until_relay_replicates(member: Member, channel: str, address: str) -> None:
+def wait_until_relay_replicates(member: ClusterConnection, channel: str, address: str) -> None:
     """Wait until the relay pulls from the server at `address`. Raises KingbusError after
     `PULL_SECONDS_MAX`.
     """
@@ -138,7 +144,7 @@ def wait_until_relay_replicates(member: Member, channel: str, address: str) -> N
         return status["error"] or f"it is {status['status']} at {status['current_addr']}"
 
     try:
-        Loop(member, PULL_SECONDS_MAX, lambda _: None).run(turn)
+        PollingLoop(member, PULL_SECONDS_MAX, lambda _: None).run(turn)
     except DeadlinePassedError as error:
         raise KingbusError(
             f"the relay does not pull from {address} yet, so the hook has not run: {error}",
@@ -147,7 +153,7 @@ def wait_until_relay_replicates(member: Member, channel: str, address: str) -> N
         ) from error
 
 
-def _is_detached(found: CandidateData) -> bool:
+def _needs_attaching_to_relay(found: CandidateData) -> bool:
     """Return whether the candidate lacks transactions and does not replicate from the relay."""
     is_behind = found["verdict"] == "behind" and bool(found["missing_transactions"])
     return is_behind and not found["is_replica"]

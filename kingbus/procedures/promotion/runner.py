@@ -13,25 +13,29 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.loop import DeadlinePassedError, Loop, NotReadyError
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import DeadlinePassedError, NotReadyError, PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.promotion import notes, steps
-from kingbus.procedures.promotion.call_off import LOCK, restore
+from kingbus.procedures.promotion.call_off import PROMOTION_LOCK_NAME, restore_servers
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     StepKind,
     candidate_tls_settings,
+    has_old_source_lost_its_data,
     is_candidate_already_promoted,
-    is_wiped,
     list_channels_to_other_primaries,
     list_channels_to_relay,
     list_relay_or_source_channels,
+    may_have_lacked_semi_sync,
     required_semi_sync,
-    was_unprotected,
 )
-from kingbus.procedures.promotion.steps import Step
+from kingbus.procedures.promotion.steps import PromotionStep
 from kingbus.procedures.shared import events, old_source, relay_users, rights, statements
-from kingbus.procedures.shared.next_source import CONFLICT, SOURCE_REFUSED_HTTP_STATUS, Request
+from kingbus.procedures.shared.next_source import (
+    HTTP_STATUS_CONFLICT,
+    SOURCE_REFUSED_HTTP_STATUS,
+    FailoverRequest,
+)
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
     OldSourceState,
@@ -45,15 +49,19 @@ from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.procedures.shared.record import PromotionRecordStore
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.procedures.shared.sets import subtract_known_gtids
-from kingbus.procedures.shared.sightings import SightingReporter, build_server_observation
+from kingbus.procedures.shared.sightings import ServerObservationReporter, build_server_observation
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Account
-from kingbus.source.choice.fitness import Judgement, channel_connects_to, newer_version_warning
+from kingbus.servers.server import OperatorAccount
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    channel_connects_to,
+    newer_version_warning,
+)
 from kingbus.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,
@@ -62,7 +70,7 @@ from kingbus.state.promotion import (
     PROMOTION_DONE,
     PROMOTION_SWITCHED,
 )
-from kingbus.texts import instance_add_command
+from kingbus.texts import format_instance_add_command
 
 ANSWER_SECONDS_MAX: Final = 10.0
 REATTACH_AFTER_IDLE_SECONDS: Final = 2.0
@@ -103,18 +111,18 @@ class _RelayOutageError(ConcurrentPromotionError):
 class PromotionOptions:
     """The settings of a promotion.
 
-    `listeners` are the addresses at which the candidate reaches the relay, by default the members'
-    own. If `attach` is given, it is called to attach the candidate, instead of creating a temporary
-    user. Sessions that block read-only for `kill_after` seconds are killed. With `by_guard`, the
-    relay checks that the source is lost.
+    `relay_addresses` are the addresses at which the candidate reaches the relay, by default the
+    members' own. If `attach_hook` is given, it is called to attach the candidate, instead of
+    creating a temporary user. Sessions that block read-only for `kill_after_seconds` seconds are
+    killed. With `by_guard`, the relay checks that the source is lost.
     """
 
-    request: Request
-    account: Account
-    seconds: float
-    listeners: Sequence[Address] = ()
-    attach: Callable[[], None] | None = None
-    kill_after: float | None = None
+    failover_request: FailoverRequest
+    account: OperatorAccount
+    timeout_seconds: float
+    relay_addresses: Sequence[Address] = ()
+    attach_hook: Callable[[], None] | None = None
+    kill_after_seconds: float | None = None
     by_guard: bool = False
 
 
@@ -124,27 +132,27 @@ class Promotion:
     """
 
     def __init__(
-        self, member: Member, options: PromotionOptions, report: Callable[[str], None]
+        self, member: ClusterConnection, options: PromotionOptions, report: Callable[[str], None]
     ) -> None:
         self.notes: list[str] = []
         """Messages that tell the operator what remains to be done by hand after the promotion."""
         self._member = member
         self._options = options
         self._report = report
-        self._to = options.request.to
-        self._relay = Relay(member, options.request)
-        self._records = PromotionRecordStore(member, options.request.channel)
+        self._to = options.failover_request.candidate_address
+        self._relay = PromotionRelayClient(member, options.failover_request)
+        self._records = PromotionRecordStore(member, options.failover_request.channel)
         self._record: PromotionRecord | None = None
-        self._new_reporter = SightingReporter(member, options.request.channel)
-        self._old_reporter = SightingReporter(member, options.request.channel)
-        self._new = options.account.at(self._to, seconds=ANSWER_SECONDS_MAX)
+        self._new_reporter = ServerObservationReporter(member, options.failover_request.channel)
+        self._old_reporter = ServerObservationReporter(member, options.failover_request.channel)
+        self._new = options.account.create_server_connection(self._to, seconds=ANSWER_SECONDS_MAX)
         self._olds: dict[str, OldSource] = {}
         """The servers that the promotion must make read-only, by address: the relay's old source,
         and any other primaries from which the promoted replica replicates.
         """
         self._former = ""
         self._upstreams: list[str] = []
-        self._scene: PromotionSnapshot | None = None
+        self._scene: PromotionObservations | None = None
         self._done: set[tuple[StepKind, str]] = set()
         self._undo: list[str] = []
         """The SQL statements that revert this run's changes to the replica being promoted. They are
@@ -168,9 +176,9 @@ class Promotion:
         """
         self._progress: object = None
         self._origin: str | None = None
-        self._loop = Loop(member, options.seconds, report)
+        self._loop = PollingLoop(member, options.timeout_seconds, report)
         self._observed_at = self._progress_at = time.monotonic()
-        self._late_at = self._progress_at + options.seconds / 2
+        self._late_at = self._progress_at + options.timeout_seconds / 2
 
     def run(self) -> None:
         """Promote the candidate.
@@ -196,7 +204,7 @@ class Promotion:
 
     def _run_loop(self) -> None:
         try:
-            self._loop.run(self._turn)
+            self._loop.run(self._run_next_step)
         except DeadlinePassedError as error:
             kind = PromotionError if self._may_be_changed else NotReadyError
             hint = "repeat the same command to continue from here" if self._may_be_changed else ""
@@ -204,7 +212,7 @@ class Promotion:
                 f"the time is over, and the promotion was still waiting: {error}", hint=hint
             ) from error
 
-    def _turn(self) -> str | None:
+    def _run_next_step(self) -> str | None:
         """Take one step of the promotion. Return None when finished, "" to continue at once, or a
         description of what to wait for.
         """
@@ -218,27 +226,27 @@ class Promotion:
                 "the relay is back"
             )
         try:
-            if not self._new.holds(LOCK):
+            if not self._new.acquire_named_lock(PROMOTION_LOCK_NAME):
                 taken = f"another command or a guard is promoting {self._to}"
                 if self._options.by_guard:
                     raise ConcurrentPromotionError(taken)
                 return taken
             scene = self._scene = self._observe_relay_and_servers()
             self._observed_at, self._relay_lost_at = time.monotonic(), None
-            step = steps.next_step(scene)
+            step = steps.next_promotion_step(scene)
             if (
                 self._record is None
                 and self._record_promotion_start(scene).is_cut_off != scene.is_cut_off
             ):
                 scene = self._scene = replace(scene, is_cut_off=not scene.is_cut_off)
-                step = steps.next_step(scene)
+                step = steps.next_promotion_step(scene)
             if step.kind is StepKind.DONE:
                 self._finish_promotion(scene)
                 return None
             if step.kind is not StepKind.WAIT:
-                return self._take(step, scene)
-            self._check_progress(scene, step.why)
-            return step.why
+                return self._perform_and_record_step(step, scene)
+            self._check_progress(scene, step.wait_reason)
+            return step.wait_reason
         except AdminApiError:
             self._relay_lost_at = self._relay_lost_at or began
             # Reset the progress timer, so that a leader election does not count as a stalled
@@ -257,7 +265,7 @@ class Promotion:
                 raise
             return str(error)
 
-    def _check_progress(self, scene: PromotionSnapshot, why: str) -> None:
+    def _check_progress(self, scene: PromotionObservations, why: str) -> None:
         """During an automatic failover, raise PromotionError if the replica being promoted has made
         no progress for too long, so that the failover guard can try the next replica.
         """
@@ -274,7 +282,7 @@ class Promotion:
                 f"{self._to} has made no progress for {NO_PROGRESS_TIMEOUT_SECONDS:.0f} s: {why}"
             )
 
-    def _record_promotion_start(self, scene: PromotionSnapshot) -> PromotionRecord:
+    def _record_promotion_start(self, scene: PromotionObservations) -> PromotionRecord:
         """Record in the cluster's Raft log that the promotion has begun, before anything is changed
         on a database server.
         """
@@ -283,7 +291,7 @@ class Promotion:
             # The server is already in use as the source, so record no new promotion in the cluster.
             # This run only has to deal with the old source.
             self._record = PromotionRecord(
-                state=PROMOTION_DONE, replaces=relay.former, candidate=self._to
+                state=PROMOTION_DONE, replaces=relay.old_source_address, candidate=self._to
             )
             return self._record
         versions = {
@@ -308,7 +316,7 @@ class Promotion:
         )
         return self._record
 
-    def _follow(self, last: PromotionRecord | None) -> None:
+    def _adopt_promotion_record(self, last: PromotionRecord | None) -> None:
         """Update this run's copy of the promotion record from the cluster's latest record `last`.
         Raises PromotionError if another process has cancelled the promotion.
         """
@@ -322,9 +330,9 @@ class Promotion:
             raise PromotionError("the promotion was called off", hint="kingbus source status")
         self._record = last
 
-    def _advance(self, state: str) -> None:
+    def _set_promotion_state(self, state: str) -> None:
         assert self._record is not None, "it begins before the first step"
-        self._record = self._records.advance(self._record, state)
+        self._record = self._records.record_promotion_state(self._record, state)
 
     def _pass_point_of_no_return(self) -> None:
         """Record in the cluster that the promotion can no longer be cancelled.
@@ -333,11 +341,11 @@ class Promotion:
         which the relay was already replicating from the promoted server when the promotion began.
         """
         if self._record is not None and self._record.state == PROMOTION_BEGUN:
-            self._advance(PROMOTION_SWITCHED)
+            self._set_promotion_state(PROMOTION_SWITCHED)
 
-    def _observe_relay_and_servers(self) -> PromotionSnapshot:
+    def _observe_relay_and_servers(self) -> PromotionObservations:
         relay, new = self._relay.state(), look(self._new)
-        self._follow(relay.promotion)
+        self._adopt_promotion_record(relay.promotion)
         if self._scene is None:
             self._origin = self._new.find_read_only_origin(new.dialect)
             self._upstreams = [
@@ -352,7 +360,7 @@ class Promotion:
             self._done.clear()
         if relay.is_changed:
             self._record_source_change()
-        self._begin_observing_old(relay)
+        self._start_polling_old_sources(relay)
         verdict = self._fetch_candidate_verdict(relay, new)
         old = self._observe_old_source(self._former, new)
         if self._record is None:
@@ -360,7 +368,7 @@ class Promotion:
         if (
             old.state is not None
             and self._was_source_lost_safely(relay)
-            and is_wiped(relay, old.state)
+            and has_old_source_lost_its_data(relay, old.state)
         ):
             old = OldSourceState(reach=Reachability.GONE, address=old.address)
         # Check only at the first poll whether the old source may have run without semi-sync after a
@@ -369,32 +377,33 @@ class Promotion:
         if old.state is not None and self._was_unprotected is None:
             entry = self._relay.instances(relay).get(old.address)
             started = entry.get("started", 0) if entry else 0
-            self._was_unprotected = was_unprotected(old.state, verified_start=started)
+            self._was_unprotected = may_have_lacked_semi_sync(old.state, verified_start=started)
         upstreams = [self._observe_old_source(e, new) for e in self._upstreams if e != self._former]
         now = time.monotonic()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not (verdict.missing or relay.is_changed):
             self._progress, self._progress_at = progress, now
-        return PromotionSnapshot(
+        return PromotionObservations(
             relay=relay,
             verdict=verdict,
             old=old,
             new=new,
             upstreams=tuple(upstreams),
-            accepts_loss=self._options.request.accept_loss,
+            accepts_data_loss=self._options.failover_request.accept_loss,
             done=frozenset(self._done),
-            is_starved=now - self._progress_at > REATTACH_AFTER_IDLE_SECONDS * 2**self._attachments,
+            is_candidate_stalled=now - self._progress_at
+            > REATTACH_AFTER_IDLE_SECONDS * 2**self._attachments,
             is_late=now >= self._late_at,
             seconds_left=self._loop.seconds_left,
             apply_rate=self._measure_apply_rate(now, new.executed.count()),
             is_cut_off=self._was_source_lost_safely(relay),
             by_guard=self._options.by_guard,
             abandons=self._abandons,
-            was_unprotected=bool(self._was_unprotected),
-            suspect=self._new_reporter.suspect(
+            may_have_lacked_semi_sync=bool(self._was_unprotected),
+            candidate_row_loss_reason=self._new_reporter.report_and_get_suspect_reason(
                 self._new, build_server_observation(new, relay.own | relay.upstream)
             ),
-            is_old_suspect=self._may_old_source_lack_rows(relay, old),
+            may_old_source_lack_rows=self._may_old_source_lack_rows(relay, old),
         )
 
     def _may_old_source_lack_rows(self, relay: RelayState, old: OldSourceState) -> bool:
@@ -407,7 +416,9 @@ class Promotion:
             return False
         server = self._olds[old.address].server
         return bool(
-            self._old_reporter.suspect(server, build_server_observation(old.state, frozenset()))
+            self._old_reporter.report_and_get_suspect_reason(
+                server, build_server_observation(old.state, frozenset())
+            )
         )
 
     def _is_earlier_promotion_stuck(self, relay: RelayState, old: OldSourceState) -> bool:
@@ -431,7 +442,9 @@ class Promotion:
         # An automatic failover takes over without the promotion lock, because its own failed
         # attempt may have left a hanging statement that still holds the lock. A manual run must get
         # the lock.
-        return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
+        return self._options.by_guard or self._olds[old.address].server.acquire_named_lock(
+            PROMOTION_LOCK_NAME
+        )
 
     def _was_source_lost_safely(self, relay: RelayState) -> bool:
         """Return whether the old source became unreachable while semi-sync guaranteed that the
@@ -454,7 +467,9 @@ class Promotion:
         since, had = applied[0]
         return (count - had) / (now - since) if now > since else 0.0
 
-    def _fetch_candidate_verdict(self, relay: RelayState, new: Facts) -> Judgement:
+    def _fetch_candidate_verdict(
+        self, relay: RelayState, new: DatabaseServerFacts
+    ) -> PromotionAssessment:
         """Return the relay's verdict on whether the replica being promoted has caught up and can
         become the source.
 
@@ -468,39 +483,44 @@ class Promotion:
             or is_amiss
             or subtract_known_gtids(new, relay.executed, new.executed)
         ):
-            return self._relay.verdict(with_old_source=self._was_refused and not relay.is_changed)
-        return Judgement(verdict="ready")
+            return self._relay.fetch_candidate_verdict(
+                with_old_source=self._was_refused and not relay.is_changed
+            )
+        return PromotionAssessment(verdict="ready")
 
-    def _begin_observing_old(self, relay: RelayState) -> None:
-        if self._former and not relay.is_changed and relay.former != self._former:
+    def _start_polling_old_sources(self, relay: RelayState) -> None:
+        if self._former and not relay.is_changed and relay.old_source_address != self._former:
             self._former = ""
             raise PromotionError(
-                f"the relay has changed to {relay.former} as its source while this promotion was "
+                f"the relay has changed to {relay.old_source_address} "
+                "as its source while this promotion was "
                 "running",
                 hint="kingbus source status",
             )
-        self._former = self._former or relay.former
+        self._former = self._former or relay.old_source_address
         for address in filter(None, (self._former, *self._upstreams)):
             if address not in self._olds:
                 self._olds[address] = OldSource(
-                    self._options.account.at(
+                    self._options.account.create_server_connection(
                         address,
                         login_seconds=old_source.LOGIN_TIMEOUT_SECONDS,
                         seconds=old_source.QUERY_TIMEOUT_SECONDS,
                     ),
-                    uuid=relay.former_uuid if address == relay.former else "",
+                    uuid=relay.former_uuid if address == relay.old_source_address else "",
                     is_heard=partial(self._relay.can_reach, address),
                     report=self._report,
                 )
             self._olds[address].begin_observing()
 
-    def _observe_old_source(self, address: str, new: Facts) -> OldSourceState:
+    def _observe_old_source(self, address: str, new: DatabaseServerFacts) -> OldSourceState:
         if not address:
             return OldSourceState(reach=Reachability.GONE)
         old = self._olds[address].observe(candidate=new.uuid)
         before = () if self._scene is None else (self._scene.old, *self._scene.upstreams)
-        if old.why and (address, old.reach) not in {(e.address, e.reach) for e in before}:
-            self._report(f"the old source cannot be asked for its state: {old.why}")
+        if old.unreachable_reason and (address, old.reach) not in {
+            (e.address, e.reach) for e in before
+        }:
+            self._report(f"the old source cannot be asked for its state: {old.unreachable_reason}")
         return old
 
     def _record_source_change(self) -> None:
@@ -508,7 +528,7 @@ class Promotion:
             self._has_changed = self._may_be_changed = True
             self._loop.grant(FINISH_GRACE_SECONDS)
 
-    def _take(self, step: Step, scene: PromotionSnapshot) -> str:
+    def _perform_and_record_step(self, step: PromotionStep, scene: PromotionObservations) -> str:
         """Perform one step of the promotion, and remember that it was done. Return "" on success,
         or a description of what to wait for.
         """
@@ -520,7 +540,7 @@ class Promotion:
             repeated = f"the step {step.kind.name.lower()} has to be repeated"
             self._check_progress(scene, repeated)
             self._loop.wait(repeated)
-        why = self._perform(step, scene)
+        why = self._dispatch_step(step, scene)
         if not why:
             if step.kind is StepKind.ATTACH or not marks <= self._done:
                 self._progress_at = time.monotonic()
@@ -528,7 +548,7 @@ class Promotion:
             self._loop.record_progress()
         return why
 
-    def _perform(self, step: Step, scene: PromotionSnapshot) -> str:
+    def _dispatch_step(self, step: PromotionStep, scene: PromotionObservations) -> str:
         new, to = scene.new, self._to
         match step.kind:
             case StepKind.FENCE | StepKind.EXPEL:
@@ -539,22 +559,24 @@ class Promotion:
                 install_semi_sync(self._new, new)
                 self._report(f"installed the semi-sync plugin at {to}")
             case StepKind.APPLY:
-                self._run(
-                    statements.applying(new, step.links[0]),
+                self._execute_on_candidate(
+                    statements.apply_relay_log_statements(new, step.links[0]),
                     f"{to} applies its relay log, to catch up before the promotion",
                 )
             case StepKind.START:
-                self._run(
+                self._execute_on_candidate(
                     statements.start_statements(new, step.links[0]), f"started replication at {to}"
                 )
             case StepKind.ATTACH:
                 self._attach_candidate_to_relay(scene, step.links)
             case StepKind.RELEASE:
                 message = f"switched semi-sync off at {to}, whose applier waited for it"
-                self._run(statements.disable_semi_sync_statements(new), message)
+                self._execute_on_candidate(statements.disable_semi_sync_statements(new), message)
             case StepKind.CUT:
                 message = f"{to} receives nothing more from the old source"
-                self._run(statements.stop_receiving_statements(new.dialect, step.links), message)
+                self._execute_on_candidate(
+                    statements.stop_receiving_statements(new.dialect, step.links), message
+                )
             case StepKind.SEMI_SYNC:
                 self._enable_candidate_semi_sync(scene)
             case StepKind.DETACH:
@@ -564,14 +586,18 @@ class Promotion:
                 self._remove_candidate_channels(new, step.links)
             case _:
                 self._pass_point_of_no_return()
-                self._run(statements.make_writable_statements(new), f"{to} is writable")
+                self._execute_on_candidate(
+                    statements.make_writable_statements(new), f"{to} is writable"
+                )
                 # Warn about read_only after a restart only in a manual promotion, because a guard
                 # makes the source writable itself.
                 if not scene.by_guard:
                     self.notes += notes.restart_notes(new, self._origin)
         return ""
 
-    def _run(self, each: Iterable[str] | statements.StatementsWithUndo, message: str) -> None:
+    def _execute_on_candidate(
+        self, each: Iterable[str] | statements.StatementsWithUndo, message: str
+    ) -> None:
         # Allow a long timeout, because STOP REPLICA waits for the transaction that is being
         # applied.
         seconds = max(ANSWER_SECONDS_MAX, self._loop.seconds_left)
@@ -589,7 +615,7 @@ class Promotion:
                 raise
         self._report(message)
 
-    def _stop_old_source(self, step: Step, scene: PromotionSnapshot) -> str:
+    def _stop_old_source(self, step: PromotionStep, scene: PromotionObservations) -> str:
         old = step.old
         assert old is not None, "the step names it"
         assert old.state is not None, "it has answered"
@@ -603,18 +629,25 @@ class Promotion:
         )
         self._held_up_at = self._held_up_at or time.monotonic()
         waited = time.monotonic() - self._held_up_at + old_source.READ_ONLY_LOCK_WAIT_SECONDS
-        kill_after = self._options.kill_after
+        kill_after = self._options.kill_after_seconds
         # Writes at a source that the relay has left or cannot reach are lost in any case, so its
         # sessions may be killed.
         is_lost = old is scene.old and (scene.relay.is_changed or scene.is_cut_off)
-        kills = is_lost or scene.accepts_loss or (kill_after is not None and waited >= kill_after)
+        kills = (
+            is_lost or scene.accepts_data_loss or (kill_after is not None and waited >= kill_after)
+        )
         if why := source.fence(old.state, kills=kills):
             return why if kills or kill_after is not None else f"{why} (--kill-after 1s ends them)"
         self._report(f"{old.address} is read-only")
         return ""
 
     def _record_settings_before_fence(
-        self, source: OldSource, state: Facts, scene: PromotionSnapshot, *, is_primary: bool
+        self,
+        source: OldSource,
+        state: DatabaseServerFacts,
+        scene: PromotionObservations,
+        *,
+        is_primary: bool,
     ) -> None:
         """Before a promotion makes an old source read-only, store that server's settings in the
         cluster, so that a cancellation can restore them. Also store its enabled scheduled events,
@@ -635,28 +668,30 @@ class Promotion:
         # Report the source's current read-only setting to the relay every time before making the
         # source read-only. A restart may have cleared a read-only setting that an operator made.
         if state.address == scene.relay.source:
-            self._relay.note_fence(scene.relay, state)
+            self._relay.allow_guard_to_undo_fence(scene.relay, state)
         if is_first:
-            self._record = self._records.note_fence(
-                self._record, SettingsBeforeFence.of(state), schedule
+            self._record = self._records.store_settings_before_fence(
+                self._record, SettingsBeforeFence.from_server_facts(state), schedule
             )
 
     def _attach_candidate_to_relay(
-        self, scene: PromotionSnapshot, links: Sequence[ReplicaStatus]
+        self, scene: PromotionObservations, links: Sequence[ReplicaStatus]
     ) -> None:
         new, turn = scene.new, self._attachments
-        if self._options.attach is not None and not turn:
+        if self._options.attach_hook is not None and not turn:
             self._attachments += 1
-            self._options.attach()
+            self._options.attach_hook()
             return
-        nodes = self._options.listeners or self._relay.listeners()
+        nodes = self._options.relay_addresses or self._relay.list_binlog_server_addresses()
         if not nodes:
             raise PromotionError(
                 f"{self._to} lacks transactions of the relay, and no member listens for replicas",
                 hint="run kingbus server start on one of the cluster's members",
             )
         name = statements.temporary_channel_name(new)
-        by_hand = f"attach it with `{instance_add_command(self._to)}`, and repeat the command"
+        by_hand = (
+            f"attach it with `{format_instance_add_command(self._to)}`, and repeat the command"
+        )
         if any(link.name == name and link not in links for link in new.links):
             raise PromotionError(
                 f"{self._to} lacks transactions of the relay and cannot fetch them, because its "
@@ -681,14 +716,14 @@ class Promotion:
             or (entry and entry.get("tls"))
             or any(e.lacks_tls for e in links)
         )
-        self._run(
+        self._execute_on_candidate(
             statements.attach_to_relay_statements(
                 new, links, self._relay.sources, node, user=user, password=password, tls=tls
             ),
             f"attached {self._to} to the relay at {node}, as {user}",
         )
 
-    def _enable_candidate_semi_sync(self, scene: PromotionSnapshot) -> None:
+    def _enable_candidate_semi_sync(self, scene: PromotionObservations) -> None:
         new, required = scene.new, required_semi_sync(scene)
         assert new.semi_sync is not None, "the plugin is installed"
         assert required is not None, "the step is due"
@@ -696,7 +731,7 @@ class Promotion:
             required, new.semi_sync, is_pulled_from=scene.relay.is_changed
         )
         now = {**new.semi_sync.settings, **settings}
-        self._run(
+        self._execute_on_candidate(
             statements.enable_semi_sync_statements(new, settings),
             f"semi-sync is on at {self._to}: {now.get('wait_point')}, timeout {now['timeout']} ms",
         )
@@ -705,7 +740,7 @@ class Promotion:
                 f"the old source's semi-sync settings are unknown, so {self._to} keeps its own"
             )
         self.notes += [
-            f"{new.semi_sync.variable(name)} is {value} at {self._to} and was "
+            f"{new.semi_sync.variable_name_for(name)} is {value} at {self._to} and was "
             f"{required[name]} at the old source: raise it once more semi-sync replicas are "
             "attached"
             for name, value in settings.items()
@@ -713,7 +748,9 @@ class Promotion:
         ]
         if not new.dialect.can_persist:
             lasting = settings | {"enabled": "ON"}
-            lines = ", ".join(f"{new.semi_sync.variable(key)} = {lasting[key]}" for key in lasting)
+            lines = ", ".join(
+                f"{new.semi_sync.variable_name_for(key)} = {lasting[key]}" for key in lasting
+            )
             self.notes.append(
                 f"put the semi-sync settings into the configuration of {self._to}: {lines}"
             )
@@ -722,8 +759,8 @@ class Promotion:
         assert self._record is not None, "it begins before the first step"
         was_unsure, self._may_be_changed = self._may_be_changed, True
         try:
-            request = replace(self._options.request, promotion=self._record.id)
-            request.change(self._member.api, is_repeatable=True)
+            request = replace(self._options.failover_request, promotion_id=self._record.id)
+            request.switch_relay_to_candidate(self._member.api, is_repeatable=True)
         except AdminApiError as error:
             if not error.status or error.status > SOURCE_REFUSED_HTTP_STATUS:
                 raise
@@ -737,36 +774,43 @@ class Promotion:
         self._report(f"the relay's source is {self._to}")
         return ""
 
-    def _remove_candidate_channels(self, new: Facts, links: Sequence[ReplicaStatus]) -> None:
+    def _remove_candidate_channels(
+        self, new: DatabaseServerFacts, links: Sequence[ReplicaStatus]
+    ) -> None:
         names = [link.name for link in links]
-        self._run(statements.detach_statements(new.dialect, names), f"detached {self._to}")
+        self._execute_on_candidate(
+            statements.detach_statements(new.dialect, names), f"detached {self._to}"
+        )
         if new.dialect.has_source_lists:
             for name in names:
-                self._new.attempt(
+                self._new.execute_ignoring_errors(
                     statements.remove_source_list_statement(name, self._relay.group_name)
                 )
 
-    def _finish_promotion(self, scene: PromotionSnapshot) -> None:
+    def _finish_promotion(self, scene: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"
         schedule = self._record.schedule
         if schedule is not None and schedule.events:
-            failures = list(events.enable(self._new, scene.new, schedule))
+            failures = list(events.enable_scheduled_events(self._new, scene.new, schedule))
             self.notes += failures
             if not failures:
-                self._report(f"scheduled events run at {self._to}: {events.named(schedule.events)}")
+                self._report(
+                    f"scheduled events run at {self._to}: "
+                    f"{events.format_event_names(schedule.events)}"
+                )
         is_new = self._record.state != PROMOTION_DONE
         self._pass_point_of_no_return()
-        self._advance(PROMOTION_DONE)
-        self._relay.note_start(scene.relay, scene.new)
+        self._set_promotion_state(PROMOTION_DONE)
+        self._relay.record_source_start_time(scene.relay, scene.new)
         if schedule is None and is_new:
             self.notes += self._notes_on_unmoved_events(scene.new)
         self._disable_old_source_events(scene)
         if user := self._relay.drop_user(relay_users.PROMOTION_USER_PREFIX, scene.new.server_id):
             self._report(f"dropped the relay's user {user}")
-        self.notes += notes.final_notes(scene, self._options.account)
+        self.notes += notes.build_final_operator_notes(scene, self._options.account)
 
-    def _notes_on_unmoved_events(self, new: Facts) -> list[str]:
-        if not new.grants.allow("EVENT"):
+    def _notes_on_unmoved_events(self, new: DatabaseServerFacts) -> list[str]:
+        if not new.grants.has_privilege("EVENT"):
             return [
                 (
                     "scheduled events, if there are any, were not "
@@ -774,12 +818,15 @@ class Promotion:
                     "user lacks EVENT, the privilege to see them"
                 )
             ]
-        if not (found := events.replicated(self._new)):
+        if not (found := events.list_replicated_events(self._new)):
             return []
-        unknown = f"only the old source knows which scheduled events ran: {events.named(found)}"
+        unknown = (
+            "only the old source knows which scheduled events "
+            f"ran: {events.format_event_names(found)}"
+        )
         return [f"{unknown}. Enable those at {self._to}: ALTER DEFINER = ... EVENT ... ENABLE"]
 
-    def _disable_old_source_events(self, scene: PromotionSnapshot) -> None:
+    def _disable_old_source_events(self, scene: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"
         before = {each.address: each.were_on for each in self._record.fenced}
         for old in (scene.old, *scene.upstreams):
@@ -809,9 +856,14 @@ class Promotion:
         is_recorded = False
         try:
             if record.id:
-                record, is_recorded = self._records.advance(record, PROMOTION_CALLING_OFF), True
+                record, is_recorded = (
+                    self._records.record_promotion_state(record, PROMOTION_CALLING_OFF),
+                    True,
+                )
         except AdminApiError as error:
-            is_open = self._was_called_off(record) if error.status == CONFLICT else is_open
+            is_open = (
+                self._was_called_off(record) if error.status == HTTP_STATUS_CONFLICT else is_open
+            )
         if not (is_open or is_recorded):
             if not self._may_be_changed:
                 return []  # There is nothing to undo, because another server has become the source.
@@ -832,7 +884,7 @@ class Promotion:
 
         try:
             account = self._options.account
-            found = restore(
+            found = restore_servers(
                 record,
                 scene.relay,
                 account,
@@ -840,10 +892,10 @@ class Promotion:
                 self._report,
                 confirm=confirm,
                 reopened=reopened,
-                suspect=self._relay.suspect,
+                suspect=self._relay.report_start_and_check_row_loss,
             )
             if is_recorded:
-                self._records.advance(record, PROMOTION_CALLED_OFF)
+                self._records.record_promotion_state(record, PROMOTION_CALLED_OFF)
         except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:
@@ -873,7 +925,7 @@ class Promotion:
             return is_over and relay.source == record.replaces
         return False
 
-    def _candidate_cleanup_notes(self, new: Facts) -> list[str]:
+    def _candidate_cleanup_notes(self, new: DatabaseServerFacts) -> list[str]:
         found = []
         if self._undo:
             undo = "; ".join(dict.fromkeys(self._undo))

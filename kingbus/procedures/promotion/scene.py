@@ -9,14 +9,14 @@ from enum import Enum, auto
 
 from kingbus.procedures.shared.observations import OldSourceState, RelayState, is_temporary
 from kingbus.procedures.shared.sets import subtract_known_gtids
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import (
     SAFE_SETTINGS,
     SAFE_TIMEOUT_SECONDS_MIN,
     blocks_commits_at_least,
 )
-from kingbus.source.choice.fitness import Judgement, channel_connects_to
+from kingbus.source.choice.fitness import PromotionAssessment, channel_connects_to
 
 
 class StepKind(Enum):
@@ -37,25 +37,25 @@ class StepKind(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class PromotionSnapshot:
+class PromotionObservations:
     """The observed state of the relay and the database servers, from which the promotion of a
     replica decides its next step.
 
     `new` is the replica being promoted, and `old` is the relay's source before the switch.
     `upstreams` are other primaries from which the replica was replicating when the run began.
     `done` holds the steps that this run has taken, each with the name of its channel or server, or
-    "". `is_starved` means that the replica has neither received nor applied anything for some time.
-    `is_late` means that half of the timeout has passed.
+    "". `is_candidate_stalled` means that the replica has neither received nor applied anything for
+    some time. `is_late` means that half of the timeout has passed.
     """
 
     relay: RelayState
-    verdict: Judgement
+    verdict: PromotionAssessment
     old: OldSourceState
-    new: Facts
+    new: DatabaseServerFacts
     upstreams: tuple[OldSourceState, ...] = ()
-    accepts_loss: bool = False
+    accepts_data_loss: bool = False
     done: frozenset[tuple[StepKind, str]] = frozenset()
-    is_starved: bool = False
+    is_candidate_stalled: bool = False
     is_late: bool = False
     seconds_left: float = math.inf
     apply_rate: float = math.inf
@@ -65,20 +65,20 @@ class PromotionSnapshot:
     ensured that the relay had all its confirmed commits.
     """
     by_guard: bool = False
-    was_unprotected: bool = False
+    may_have_lacked_semi_sync: bool = False
     """Whether the old source has restarted and may have run without semi-sync for a while."""
-    suspect: str = ""
+    candidate_row_loss_reason: str = ""
     """Why the server being promoted may have lost or wrong rows, for example after a crash, or
     "".
     """
-    is_old_suspect: bool = False
+    may_old_source_lack_rows: bool = False
     abandons: bool = False
     """Whether the old source is the candidate of an earlier promotion that failed to make it
     writable.
     """
 
 
-def is_candidate_already_promoted(scene: PromotionSnapshot) -> bool:
+def is_candidate_already_promoted(scene: PromotionObservations) -> bool:
     """Return whether the server being promoted already acts as the source, so that applications may
     be writing to it: the relay has switched to it, it is writable, and it no longer replicates.
     """
@@ -87,7 +87,7 @@ def is_candidate_already_promoted(scene: PromotionSnapshot) -> bool:
     )
 
 
-def can_skip_fencing_old_source(scene: PromotionSnapshot) -> bool:
+def can_skip_fencing_old_source(scene: PromotionObservations) -> bool:
     """Return whether the promotion may skip making the old source read-only, because that server
     was never made writable or no longer exists.
     """
@@ -95,14 +95,14 @@ def can_skip_fencing_old_source(scene: PromotionSnapshot) -> bool:
     return scene.is_cut_off and (scene.abandons or is_gone)
 
 
-def was_unprotected(old: Facts, *, verified_start: int) -> bool:
+def may_have_lacked_semi_sync(old: DatabaseServerFacts, *, verified_start: int) -> bool:
     """Return whether a source has restarted, and may have accepted commits before semi-sync was
     switched on again.
     """
     return verified_start not in {0, old.started} and old.may_have_toggled_semi_sync
 
 
-def is_wiped(relay: RelayState, old: Facts) -> bool:
+def has_old_source_lost_its_data(relay: RelayState, old: DatabaseServerFacts) -> bool:
     """Return whether a lost source has come back empty, or is being loaded from a dump."""
     if old.semi_sync is not None and old.semi_sync.waiting:
         # A server with commits that wait for semi-sync has not lost its data. It only seems to lack
@@ -114,21 +114,21 @@ def is_wiped(relay: RelayState, old: Facts) -> bool:
     )
 
 
-def are_extra_commits_unconfirmed(scene: PromotionSnapshot) -> bool:
+def are_extra_commits_unconfirmed(scene: PromotionObservations) -> bool:
     """Return whether all commits that only the old source has are still unconfirmed to their
     clients.
 
     This is the case if the old source was lost while its commits waited for the relay, and they
     still wait, but the relay cannot reach it.
     """
-    if scene.was_unprotected:
+    if scene.may_have_lacked_semi_sync:
         return False
     semi_sync = scene.old.state.semi_sync if scene.old.state is not None else None
     is_drained = scene.relay.status == "running" and not scene.relay.is_changed
     return scene.is_cut_off and not is_drained and semi_sync is not None and semi_sync.holds_commits
 
 
-def is_fenced(scene: PromotionSnapshot, old: OldSourceState) -> bool:
+def is_old_source_fenced(scene: PromotionObservations, old: OldSourceState) -> bool:
     if old.state is None:
         return False
     if not old.state.dialect.is_mariadb:
@@ -136,10 +136,10 @@ def is_fenced(scene: PromotionSnapshot, old: OldSourceState) -> bool:
     # If the server is already a replica, the global read lock is not needed and would only block
     # its applier.
     is_replica = (scene.relay.is_changed or old is not scene.old) and bool(old.state.links)
-    return "read_only" in old.state.guards and (old.is_locked or is_replica)
+    return "read_only" in old.state.guards and (old.holds_global_read_lock or is_replica)
 
 
-def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
+def required_semi_sync(scene: PromotionObservations) -> Mapping[str, str] | None:
     """Return the semi-sync settings that the candidate needs: the old source's, as far as they are
     known.
 
@@ -165,7 +165,9 @@ def required_semi_sync(scene: PromotionSnapshot) -> Mapping[str, str] | None:
     return next((settings for settings in known if settings.get("enabled") == "ON"), None)
 
 
-def list_channels_to_other_primaries(relay: RelayState, new: Facts) -> tuple[ReplicaStatus, ...]:
+def list_channels_to_other_primaries(
+    relay: RelayState, new: DatabaseServerFacts
+) -> tuple[ReplicaStatus, ...]:
     """Return the replication channels over which the server being promoted replicates from a
     primary other than the relay's source. The promotion must make those primaries read-only too.
 
@@ -183,11 +185,13 @@ def list_channels_to_other_primaries(relay: RelayState, new: Facts) -> tuple[Rep
         )
     if len(new.links) != 1 or not links:
         return ()
-    may_be_left = relay.is_changed and (links[0].name or (relay.former and not new.guards))
+    may_be_left = relay.is_changed and (
+        links[0].name or (relay.old_source_address and not new.guards)
+    )
     return () if may_be_left else (links[0],)
 
 
-def list_unclassified_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_unclassified_channels(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     """Return the replication channels of the server being promoted that might lead either to its
     primary or to an unrelated source.
 
@@ -197,23 +201,23 @@ def list_unclassified_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus,
         kind is StepKind.DETACH for kind, _ in scene.done
     ):
         return ()
-    is_promoted = is_candidate_already_promoted(scene) and bool(scene.relay.former)
+    is_promoted = is_candidate_already_promoted(scene) and bool(scene.relay.old_source_address)
     return tuple(link for link in scene.new.links if not (is_promoted and link.name))
 
 
 def old_source_address_and_uuid(relay: RelayState) -> frozenset[str]:
-    return frozenset((relay.former, relay.former_uuid)) - {""}
+    return frozenset((relay.old_source_address, relay.former_uuid)) - {""}
 
 
 def _is_channel_to_relay(relay: RelayState, link: ReplicaStatus) -> bool:
     return is_temporary(link) or channel_connects_to(link, relay.own)
 
 
-def list_channels_to_relay(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_channels_to_relay(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if _is_channel_to_relay(scene.relay, link))
 
 
-def candidate_tls_settings(scene: PromotionSnapshot) -> Mapping[str, str]:
+def candidate_tls_settings(scene: PromotionObservations) -> Mapping[str, str]:
     """Return the TLS settings with which the candidate connects to the relay."""
     return next(
         (link.tls for link in sorted(list_channels_to_relay(scene), key=is_temporary) if link.tls),
@@ -222,12 +226,12 @@ def candidate_tls_settings(scene: PromotionSnapshot) -> Mapping[str, str]:
 
 
 def list_channels_to_server(
-    scene: PromotionSnapshot, old: OldSourceState
+    scene: PromotionObservations, old: OldSourceState
 ) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if link.address == old.address)
 
 
-def list_channels_to_sources(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_channels_to_sources(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     relayed = list_channels_to_relay(scene)
     upstream = scene.relay.upstream | {old.address for old in scene.upstreams}
     return tuple(
@@ -237,11 +241,11 @@ def list_channels_to_sources(scene: PromotionSnapshot) -> tuple[ReplicaStatus, .
     )
 
 
-def list_relay_or_source_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_relay_or_source_channels(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     return (*list_channels_to_relay(scene), *list_channels_to_sources(scene))
 
 
-def list_unrelated_channels(scene: PromotionSnapshot) -> tuple[ReplicaStatus, ...]:
+def list_unrelated_channels(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
     """Return the candidate's channels that lead neither to the relay nor to one of its sources. A
     promotion leaves them unchanged.
     """

@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.procedures.promotion.checks import check
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     StepKind,
     are_extra_commits_unconfirmed,
     is_candidate_already_promoted,
-    is_fenced,
+    is_old_source_fenced,
     list_channels_to_relay,
     list_channels_to_server,
     list_channels_to_sources,
@@ -32,10 +32,10 @@ from kingbus.procedures.shared.observations import (
     is_temporary,
 )
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS
-from kingbus.texts import instance_seed_command, quote_shell_word
+from kingbus.texts import format_instance_seed_command, quote_shell_word
 
 WRITE_OUTAGE_SECONDS_MAX: Final = 10.0
 """The old source stays writable as long as the candidate would need more than this time to catch
@@ -44,35 +44,37 @@ up.
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
-    """One step of a promotion. For a WAIT, `why` says what is awaited. `links` and `old` are the
-    channels and the old source that the step acts on.
+class PromotionStep:
+    """One step of a promotion. For a WAIT, `wait_reason` says what is awaited. `links` and `old`
+    are the channels and the old source that the step acts on.
     """
 
     kind: StepKind
-    why: str = ""
+    wait_reason: str = ""
     links: tuple[ReplicaStatus, ...] = ()
     old: OldSourceState | None = None
 
 
-def next_step(scene: PromotionSnapshot) -> Step:
+def next_promotion_step(scene: PromotionObservations) -> PromotionStep:
     """Decide what a promotion does next. Raises PromotionError if waiting would not help."""
     check(scene)
     # Wait if the relay cannot query the server being promoted, unless the relay already replicates
     # from that server. Replication proves that the server is reachable, and may be using the only
     # connection that the relay's MySQL account is allowed.
     if scene.verdict.verdict == "unreachable" and not _is_relay_reading_candidate(scene):
-        return Step(
+        return PromotionStep(
             StepKind.WAIT,
             f"the relay cannot query the replica that is being promoted: {scene.verdict.reason}",
         )
     for old in scene.upstreams if scene.abandons else (scene.old, *scene.upstreams):
-        if old.reach is Reachability.FULL and not (scene.accepts_loss or scene.relay.is_changed):
-            return Step(StepKind.WAIT, old.why)
+        if old.reach is Reachability.FULL and not (
+            scene.accepts_data_loss or scene.relay.is_changed
+        ):
+            return PromotionStep(StepKind.WAIT, old.unreachable_reason)
     if required_semi_sync(scene) is not None and scene.new.semi_sync is None:
         # Install the plugin first, because a binlog dump uses semi-sync only if the plugin was
         # installed when the dump began.
-        return Step(StepKind.INSTALL)
+        return PromotionStep(StepKind.INSTALL)
     return (
         _next_step_after_switch(scene)
         if scene.relay.is_changed
@@ -80,11 +82,11 @@ def next_step(scene: PromotionSnapshot) -> Step:
     )
 
 
-def _is_relay_reading_candidate(scene: PromotionSnapshot) -> bool:
+def _is_relay_reading_candidate(scene: PromotionObservations) -> bool:
     return scene.relay.is_changed and scene.relay.status == "running"
 
 
-def _next_step_before_switch(scene: PromotionSnapshot) -> Step:
+def _next_step_before_switch(scene: PromotionObservations) -> PromotionStep:
     relay, direct = scene.relay, list_channels_to_sources(scene)
     is_fed = any(link.receives == "Yes" for link in direct)
     if relay.status in {"stopped", "error"} and not is_fed and _gtids_only_at_old_source(scene):
@@ -106,17 +108,17 @@ def _next_step_before_switch(scene: PromotionSnapshot) -> Step:
     # wakes up could still have a commit acknowledged by the candidate.
     receiving = tuple(link for link in direct if link.receives != "No")
     if receiving and not (scene.verdict.missing and _has_live_upstream(scene)):
-        return Step(StepKind.CUT, links=receiving)
-    if scene.verdict.missing or any(_has_unrelayed_backlog(scene, link) for link in direct):
+        return PromotionStep(StepKind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_backlog_that_relay_lacks(scene, link) for link in direct):
         return _lag_wait_step(scene)
     if scene.verdict.verdict == "behind":
-        return Step(StepKind.WAIT, scene.verdict.reason)
+        return PromotionStep(StepKind.WAIT, scene.verdict.reason)
     # Enable semi-sync only now, because earlier the candidate's applier would wait for an
     # acknowledgement.
-    return _enable_semi_sync_step(scene) or Step(StepKind.CHANGE)
+    return _enable_semi_sync_step(scene) or PromotionStep(StepKind.CHANGE)
 
 
-def _next_step_after_switch(scene: PromotionSnapshot) -> Step:
+def _next_step_after_switch(scene: PromotionObservations) -> PromotionStep:
     new, relay = scene.new, scene.relay
     direct = list_channels_to_sources(scene)
     if (
@@ -130,44 +132,44 @@ def _next_step_after_switch(scene: PromotionSnapshot) -> Step:
     if not is_candidate_already_promoted(scene) and (step := _fetch_last_transactions_step(scene)):
         return step
     if receiving := tuple(link for link in direct if link.receives != "No"):
-        return Step(StepKind.CUT, links=receiving)
-    if scene.verdict.missing or any(_has_unrelayed_backlog(scene, link) for link in direct):
+        return PromotionStep(StepKind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_backlog_that_relay_lacks(scene, link) for link in direct):
         return _lag_wait_step(scene)
     if step := _enable_semi_sync_step(scene):
         return step
     if links := (*list_channels_to_relay(scene), *direct):
-        return Step(StepKind.DETACH, links=links)
+        return PromotionStep(StepKind.DETACH, links=links)
     if relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
-        return Step(StepKind.WAIT, f"the relay does not pull from {new.address} yet{why}")
+        return PromotionStep(StepKind.WAIT, f"the relay does not pull from {new.address} yet{why}")
     is_active = relay.is_semi_sync_active and new.semi_sync is not None and new.semi_sync.is_waiting
     if required_semi_sync(scene) is not None and not is_active:
-        return Step(
+        return PromotionStep(
             StepKind.WAIT, f"semi-sync between {new.address} and the relay is not active yet"
         )
-    return Step(StepKind.OPEN if new.guards or new.persisted else StepKind.DONE)
+    return PromotionStep(StepKind.OPEN if new.guards or new.persisted else StepKind.DONE)
 
 
-def _has_live_upstream(scene: PromotionSnapshot) -> bool:
+def _has_live_upstream(scene: PromotionObservations) -> bool:
     """Return whether an old source still answers, so that the candidate's direct channel to it may
     deliver more transactions.
     """
     return any(old.reach is Reachability.ANSWERS for old in (scene.old, *scene.upstreams))
 
 
-def _fence_step(scene: PromotionSnapshot, old: OldSourceState) -> Step | None:
+def _fence_step(scene: PromotionObservations, old: OldSourceState) -> PromotionStep | None:
     if old.state is None:
         return None
-    if not is_fenced(scene, old):
-        return Step(StepKind.FENCE, old=old)
-    return Step(StepKind.EXPEL, old=old) if old.has_writers else None
+    if not is_old_source_fenced(scene, old):
+        return PromotionStep(StepKind.FENCE, old=old)
+    return PromotionStep(StepKind.EXPEL, old=old) if old.has_writers else None
 
 
-def _old_source_fence_step(scene: PromotionSnapshot) -> Step | None:
+def _old_source_fence_step(scene: PromotionObservations) -> PromotionStep | None:
     return _fence_step(scene, scene.old)
 
 
-def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
+def _upstream_drain_step(scene: PromotionObservations) -> PromotionStep | None:
     """Return the next step for the other primaries from which the promoted replica replicates: make
     them read-only, and wait until the replica has their last transactions. Return None if that is
     done.
@@ -182,7 +184,7 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         stopping = _fence_step(scene, old)
         left = (
             GtidSet()
-            if scene.accepts_loss
+            if scene.accepts_data_loss
             else subtract_known_gtids(old.state, old.state.executed, had)
         )
         if not left:
@@ -203,7 +205,7 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         if not link.applies or link.receives == "No":
             return _start_channel_once(scene, StepKind.START, link)
         is_close = link.seconds_behind <= CAUGHT_UP_LAG_SECONDS or (
-            scene.is_late and not scene.is_starved
+            scene.is_late and not scene.is_candidate_stalled
         )
         is_close = is_close and _can_apply_within_outage(
             scene, _count_missing_transactions(old.state, left, had)
@@ -211,11 +213,13 @@ def _upstream_drain_step(scene: PromotionSnapshot) -> Step | None:
         if stopping is not None and link.receives == "Yes" and is_close:
             return stopping
         why += f"; {link.receive_error}" if link.receive_error else ""
-        return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
+        return PromotionStep(
+            StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)"
+        )
     return None
 
 
-def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
+def _fence_step_when_ready(scene: PromotionObservations) -> PromotionStep | None:
     step = _old_source_fence_step(scene)
     if step is None or step.kind is not StepKind.FENCE:
         return step
@@ -234,13 +238,13 @@ def _fence_step_when_ready(scene: PromotionSnapshot) -> Step | None:
         # Make the old source read-only once the replica has nearly caught up, or once half of the
         # timeout has passed. A replica that is slower than the source catches up only after the
         # writes have stopped.
-        is_due = is_close or (scene.is_late and not scene.is_starved)
+        is_due = is_close or (scene.is_late and not scene.is_candidate_stalled)
         if not (flows and is_due and _can_apply_within_outage(scene, verdict.missing)):
             return _lag_wait_step(scene)
     return step
 
 
-def _can_apply_within_outage(scene: PromotionSnapshot, transactions: int) -> bool:
+def _can_apply_within_outage(scene: PromotionObservations, transactions: int) -> bool:
     """Return whether the candidate, at its measured rate, would apply this many transactions within
     an acceptable outage.
     """
@@ -249,22 +253,22 @@ def _can_apply_within_outage(scene: PromotionSnapshot, transactions: int) -> boo
     )
 
 
-def _count_missing_transactions(server: Facts, left: GtidSet, had: GtidSet) -> int:
+def _count_missing_transactions(server: DatabaseServerFacts, left: GtidSet, had: GtidSet) -> int:
     """Count the missing transactions in `left`. A MariaDB GTID set holds only last sequence
     numbers, so there the count is their distance from the received GTIDs in `had`.
     """
     if not server.dialect.is_mariadb:
         return left.count()
-    ends = Position.of(had)
-    return sum(last - ends.end_of(key) for key, _, _, last in left.runs())
+    ends = MariadbGtidPosition.from_gtid_set(had)
+    return sum(last - ends.sequence_in_domain(key) for key, _, _, last in left.runs())
 
 
-def _gtids_only_at_old_source(scene: PromotionSnapshot) -> GtidSet:
+def _gtids_only_at_old_source(scene: PromotionObservations) -> GtidSet:
     """Return the transactions that only the old source has. The relay checks this too, but may be
     unable to reach that server.
     """
     old = scene.old.state
-    if old is None or scene.accepts_loss or are_extra_commits_unconfirmed(scene):
+    if old is None or scene.accepts_data_loss or are_extra_commits_unconfirmed(scene):
         return GtidSet()
     if scene.is_cut_off and scene.relay.is_rolled_back:
         # The old source has lost transactions and then reused their GTIDs for new ones. The relay
@@ -273,17 +277,17 @@ def _gtids_only_at_old_source(scene: PromotionSnapshot) -> GtidSet:
     return subtract_known_gtids(old, old.executed, scene.relay.executed.union(scene.new.executed))
 
 
-def _wait_for_old_source_step(scene: PromotionSnapshot) -> Step | None:
+def _wait_for_old_source_step(scene: PromotionObservations) -> PromotionStep | None:
     left = _gtids_only_at_old_source(scene)
     if not left:
         return None
     why = f"{scene.old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}"
     if scene.relay.status != "running":
         why += f"; the receiver: {scene.relay.error or scene.relay.status}"
-    return Step(StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
+    return PromotionStep(StepKind.WAIT, f"{why} (--accept-loss goes on without these transactions)")
 
 
-def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
+def _fetch_last_transactions_step(scene: PromotionObservations) -> PromotionStep | None:
     """Return the next step to fetch the old source's last transactions after the relay has
     switched, or None if there are none.
 
@@ -304,13 +308,13 @@ def _fetch_last_transactions_step(scene: PromotionSnapshot) -> Step | None:
     )
 
 
-def _has_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
+def _has_backlog(scene: PromotionObservations, link: ReplicaStatus) -> bool:
     if link.received is None:
         return link.has_backlog
     return bool(subtract_known_gtids(scene.new, link.received, scene.new.executed))
 
 
-def _has_unrelayed_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> bool:
+def _has_backlog_that_relay_lacks(scene: PromotionObservations, link: ReplicaStatus) -> bool:
     """Return whether a channel's relay log may hold transactions that the relay lacks and the
     candidate has not applied. Clients may have seen those commits confirmed.
     """
@@ -323,19 +327,21 @@ def _has_unrelayed_backlog(scene: PromotionSnapshot, link: ReplicaStatus) -> boo
     )
 
 
-def _apply_relay_log_step(scene: PromotionSnapshot) -> Step | None:
+def _apply_relay_log_step(scene: PromotionObservations) -> PromotionStep | None:
     for link in list_channels_to_sources(scene):
-        if not link.applies and _has_unrelayed_backlog(scene, link):
+        if not link.applies and _has_backlog_that_relay_lacks(scene, link):
             return _start_channel_once(scene, StepKind.APPLY, link)
     return None
 
 
-def _start_channel_once(scene: PromotionSnapshot, kind: StepKind, link: ReplicaStatus) -> Step:
+def _start_channel_once(
+    scene: PromotionObservations, kind: StepKind, link: ReplicaStatus
+) -> PromotionStep:
     """Return the step that starts a channel. Raises PromotionError if this run has already started
     the channel and it has stopped again.
     """
     if (kind, link.name) not in scene.done:
-        return Step(kind, links=(link,))
+        return PromotionStep(kind, links=(link,))
     raise PromotionError(
         f"the replica {scene.new.address} does not apply the transactions in its relay log: "
         + (str(link.apply_error) or "its applier (the replication SQL thread) was stopped"),
@@ -344,7 +350,7 @@ def _start_channel_once(scene: PromotionSnapshot, kind: StepKind, link: ReplicaS
     )
 
 
-def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
+def _catch_up_step(scene: PromotionObservations) -> PromotionStep | None:
     """Return the step that gets a lagging candidate its missing transactions, or None if they are
     already on their way.
     """
@@ -352,7 +358,7 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
         return None
     own = scene.new.semi_sync
     if own is not None and own.is_enabled and own.waiting and not own.clients:
-        return Step(StepKind.RELEASE)
+        return PromotionStep(StepKind.RELEASE)
     if any(
         link.applies and _has_backlog(scene, link) for link in list_relay_or_source_channels(scene)
     ):
@@ -374,44 +380,46 @@ def _catch_up_step(scene: PromotionSnapshot) -> Step | None:
             f"the replica {scene.new.address} cannot fetch its missing transactions from the "
             f"relay: {link.receive_error}",
             hint="promote another server. To use this server again, rebuild it from a "
-            "replica: " + instance_seed_command(scene.new.address),
+            "replica: " + format_instance_seed_command(scene.new.address),
         )
-    if link.receives == "No" or scene.is_starved:
+    if link.receives == "No" or scene.is_candidate_stalled:
         return _attach_step(scene)
     return None
 
 
-def _attach_step(scene: PromotionSnapshot) -> Step:
+def _attach_step(scene: PromotionObservations) -> PromotionStep:
     new = scene.new
     has_all = not subtract_known_gtids(new, scene.relay.executed, new.executed)
-    if new.dialect.is_mariadb and has_all and scene.is_starved:
+    if new.dialect.is_mariadb and has_all and scene.is_candidate_stalled:
         raise PromotionError(
             f"{new.address} has applied all transactions that the relay has, but its binary log "
             "lacks the end of them, so the relay cannot continue from that server",
             hint=scene.verdict.hint
             or "let the server replicate one more transaction, or promote another server",
         )
-    return Step(StepKind.ATTACH, links=list_relay_or_source_channels(scene))
+    return PromotionStep(StepKind.ATTACH, links=list_relay_or_source_channels(scene))
 
 
-def _lag_wait_step(scene: PromotionSnapshot) -> Step:
+def _lag_wait_step(scene: PromotionObservations) -> PromotionStep:
     verdict, address = scene.verdict, scene.new.address
     if not verdict.missing:
-        return Step(StepKind.WAIT, f"{address} applies what it has received from the old source")
+        return PromotionStep(
+            StepKind.WAIT, f"{address} applies what it has received from the old source"
+        )
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
     if verdict.seconds_behind:
         parts[0] += f", {verdict.seconds_behind} s behind the relay"
     for link in list_relay_or_source_channels(scene):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
         parts += [str(link.receive_error)] if link.receive_error else []
-    return Step(StepKind.WAIT, "; ".join(parts))
+    return PromotionStep(StepKind.WAIT, "; ".join(parts))
 
 
-def _enable_semi_sync_step(scene: PromotionSnapshot) -> Step | None:
+def _enable_semi_sync_step(scene: PromotionObservations) -> PromotionStep | None:
     new = scene.new
     if required_semi_sync(scene) is None or new.semi_sync is None:
         return None
     # Keep the semi-sync settings of a server that is already promoted, because an operator may have
     # changed them on purpose.
     is_set = is_candidate_already_promoted(scene) or (StepKind.SEMI_SYNC, "") in scene.done
-    return None if is_set and new.semi_sync.is_enabled else Step(StepKind.SEMI_SYNC)
+    return None if is_set and new.semi_sync.is_enabled else PromotionStep(StepKind.SEMI_SYNC)

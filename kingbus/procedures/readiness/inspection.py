@@ -14,11 +14,11 @@ import trio
 
 from kingbus.procedures.semi_sync import read_grants_by_user_name
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Grants
-from kingbus.servers.server import Account, Server
-from kingbus.source.choice.advice import Check, check_source_settings
+from kingbus.servers.server import OperatorAccount, Server
+from kingbus.source.choice.advice import SettingCheckResult, check_source_settings
 
 LOGIN_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
@@ -34,7 +34,7 @@ _PERSISTED_VARIABLES_SQL: Final = (
 )
 
 
-class Origin(Enum):
+class VariableOrigin(Enum):
     """Where a server variable got its value, such as the compiled default or an option file."""
 
     DEFAULT = auto()
@@ -47,11 +47,11 @@ class Origin(Enum):
 
 
 _VARIABLE_ORIGIN_BY_NAME: Final = {
-    **dict.fromkeys(("COMPILED", "COMPILE-TIME", "AUTO"), Origin.DEFAULT),
+    **dict.fromkeys(("COMPILED", "COMPILE-TIME", "AUTO"), VariableOrigin.DEFAULT),
     **dict.fromkeys(
-        ("CONFIG", "GLOBAL", "SERVER", "EXPLICIT", "EXTRA", "USER"), Origin.OPTION_FILE
+        ("CONFIG", "GLOBAL", "SERVER", "EXPLICIT", "EXTRA", "USER"), VariableOrigin.OPTION_FILE
     ),
-    **dict.fromkeys(("COMMAND_LINE", "COMMAND-LINE"), Origin.COMMAND_LINE),
+    **dict.fromkeys(("COMMAND_LINE", "COMMAND-LINE"), VariableOrigin.COMMAND_LINE),
 }
 
 
@@ -65,22 +65,26 @@ class ServerInspection:
     the accounts that have the relay's MySQL user name, as far as the login may see them.
     """
 
-    facts: Facts
-    checks: Sequence[Check] = ()
-    origins: Mapping[str, Origin] = field(default_factory=dict)
+    server_state: DatabaseServerFacts
+    checks: Sequence[SettingCheckResult] = ()
+    origins: Mapping[str, VariableOrigin] = field(default_factory=dict)
     persisted: frozenset[str] = frozenset()
     relay_accounts: Sequence[Grants] = ()
     has_pool_without_extra_port: bool = False
 
-    def origin_of(self, variable: str) -> Origin:
-        return self.origins.get(variable, Origin.UNKNOWN)
+    def origin_of(self, variable: str) -> VariableOrigin:
+        return self.origins.get(variable, VariableOrigin.UNKNOWN)
 
 
-def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> ServerInspection:
+def inspect_server(
+    account: OperatorAccount, address: str, *, relay_user: str, mode: str
+) -> ServerInspection:
     """Read a server's state, settings and accounts. `mode` is the relay's `source.mode`. This
     function blocks, and raises KingbusError.
     """
-    server = account.at(address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX)
+    server = account.create_server_connection(
+        address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX
+    )
     with closing(server):
         facts = look(server)
         origins, persisted = (
@@ -90,7 +94,7 @@ def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> Se
         relay_accounts = read_grants_by_user_name(server, relay_user)
         pool = server.variables(("thread_handling", "extra_port"))
     return ServerInspection(
-        facts=facts,
+        server_state=facts,
         checks=trio.run(_run_source_setting_checks, account, address, mode),
         origins=origins,
         persisted=frozenset(str(row["name"]).lower() for row in persisted),
@@ -100,17 +104,21 @@ def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> Se
     )
 
 
-def _read_variable_origins(server: Server, facts: Facts) -> dict[str, Origin]:
+def _read_variable_origins(server: Server, facts: DatabaseServerFacts) -> dict[str, VariableOrigin]:
     rows = server.run_first_accepted_statement(
         _MARIADB_VARIABLE_ORIGINS_SQL if facts.dialect.is_mariadb else _MYSQL_VARIABLE_ORIGINS_SQL
     )
     return {
-        str(row["name"]).lower(): _VARIABLE_ORIGIN_BY_NAME.get(row["origin"], Origin.UNKNOWN)
+        str(row["name"]).lower(): _VARIABLE_ORIGIN_BY_NAME.get(
+            row["origin"], VariableOrigin.UNKNOWN
+        )
         for row in rows or ()
     }
 
 
-async def _run_source_setting_checks(account: Account, address: str, mode: str) -> list[Check]:
+async def _run_source_setting_checks(
+    account: OperatorAccount, address: str, mode: str
+) -> list[SettingCheckResult]:
     """Run the checks of `kingbus source check` on a server, through the same kind of replication
     connection that the relay would use.
     """
@@ -118,11 +126,13 @@ async def _run_source_setting_checks(account: Account, address: str, mode: str) 
         address,
         user=account.user,
         password=account.password,
-        tls=account.policy.tls,
+        tls=account.policy.tls_options,
         is_trusted=True,
         seconds=ANSWER_SECONDS_MAX,
     )
     with closing(connection):
         info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
         clock = time.time()
-        return check_source_settings(info, await connection.survey(), clock=clock, mode=mode)
+        return check_source_settings(
+            info, await connection.survey_source_settings(), clock=clock, mode=mode
+        )

@@ -8,30 +8,34 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures import roles
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.readiness.server_rules import obstacles_to_promotion
-from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.next_source import FailoverRequest
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.look import look
-from kingbus.servers.server import Account
-from kingbus.source.choice.fitness import Flaw
-from kingbus.state.instances import ROLE_REPLICA, Instance
+from kingbus.servers.server import OperatorAccount
+from kingbus.source.choice.fitness import PromotionObstacleKind
+from kingbus.state.instances import ROLE_REPLICA, DatabaseInstance
 from kingbus.texts import quote_shell_word
 
 ANSWER_SECONDS_MAX: Final = 3.0
-_TRANSIENT_PROMOTION_OBSTACLES: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
+_TRANSIENT_PROMOTION_OBSTACLES: Final = frozenset(
+    {PromotionObstacleKind.STOPPED, PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
+)
 """The obstacles to a promotion that cause no warning, because they end by themselves or the
 promotion repairs them.
 """
 
 
-def candidate_warnings(member: Member, channel: str, account: Account) -> list[str]:
+def candidate_warnings(
+    member: ClusterConnection, channel: str, account: OperatorAccount
+) -> list[str]:
     """Check every replica that is registered as a failover candidate, and return a warning for each
     problem that would prevent its promotion to source.
     """
-    entries: list[Instance] = []
+    entries: list[DatabaseInstance] = []
     with suppress(KingbusError):
-        entries = roles.entries(member, channel)
+        entries = roles.fetch_recorded_servers(member, channel)
     candidates = [each for each in entries if each.role == ROLE_REPLICA and each.may_promote]
     return [
         note
@@ -40,7 +44,9 @@ def candidate_warnings(member: Member, channel: str, account: Account) -> list[s
     ]
 
 
-def server_warnings(member: Member, channel: str, account: Account, address: str) -> list[str]:
+def server_warnings(
+    member: ClusterConnection, channel: str, account: OperatorAccount, address: str
+) -> list[str]:
     """Return a warning for each problem that would prevent promoting the server at `address` to
     source. The server need not be registered with the cluster.
     """
@@ -54,15 +60,23 @@ def server_warnings(member: Member, channel: str, account: Account, address: str
 
 
 def _list_promotion_warnings(
-    member: Member, channel: str, account: Account, address: str, entry: Instance | None
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    address: str,
+    entry: DatabaseInstance | None,
 ) -> Iterator[str]:
     """Yield a note for each obstacle to one server's promotion. An error also becomes a note,
     because the calling command has already succeeded.
     """
     doctor = f"kingbus doctor --as {quote_shell_word(account.user)}"
     try:
-        relay = Relay(member, Request(to=address, channel=channel)).state()
-        with closing(account.at(address, seconds=ANSWER_SECONDS_MAX)) as server:
+        relay = PromotionRelayClient(
+            member, FailoverRequest(candidate_address=address, channel=channel)
+        ).state()
+        with closing(
+            account.create_server_connection(address, seconds=ANSWER_SECONDS_MAX)
+        ) as server:
             facts = look(server)
     except KingbusError as error:
         yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.readiness.inspection import Origin, ServerInspection
-from kingbus.procedures.readiness.shortfalls import Shortfall
+from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
+from kingbus.procedures.readiness.shortfalls import UnmetRequirement
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX
 
 _DYNAMIC_SERVER_VARIABLES: Final = frozenset(
@@ -28,44 +28,49 @@ variables itself.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Remedies:
+class ServerFixes:
     """The fixes that `kingbus doctor` recommends for one server: lines for the `[mysqld]` section
     of `my.cnf`, and SQL statements for an administrator to run.
 
-    `restart_for` names the options that take effect only after a restart. `on_command_line` names
-    the options that are set on the server's command line, where `my.cnf` cannot override them.
+    `options_needing_restart` names the options that take effect only after a restart.
+    `options_on_command_line` names the options that are set on the server's command line, where
+    `my.cnf` cannot override them.
     """
 
     my_cnf: Sequence[str] = ()
     statements: Sequence[str] = ()
-    restart_for: Sequence[str] = ()
-    on_command_line: Sequence[str] = ()
+    options_needing_restart: Sequence[str] = ()
+    options_on_command_line: Sequence[str] = ()
 
 
-def collect_server_fixes(found: ServerInspection, shortfalls: Sequence[Shortfall]) -> Remedies:
-    facts = found.facts
-    options = {name: value for each in shortfalls for name, value in each.options.items()}
-    statements = facts.grants.granting(
-        tuple(need for each in shortfalls for need in each.needs),
+def collect_server_fixes(
+    found: ServerInspection, shortfalls: Sequence[UnmetRequirement]
+) -> ServerFixes:
+    facts = found.server_state
+    options = {name: value for each in shortfalls for name, value in each.my_cnf_options.items()}
+    statements = facts.grants.build_missing_grant_statements(
+        tuple(need for each in shortfalls for need in each.missing_privileges),
         facts.dialect,
         is_super_read_only="super_read_only" in facts.guards,
     )
-    statements += [statement for each in shortfalls for statement in each.statements]
+    statements += [statement for each in shortfalls for statement in each.sql_statements]
     for name, value in options.items():
         if name in _DYNAMIC_SERVER_VARIABLES:
             statements.append(f"SET {facts.dialect.most_persistent_set_scope} {name} = {value}")
         # Remove a value stored by SET PERSIST, because it would override the new line in my.cnf.
         elif name in found.persisted:
             statements.append(f"RESET PERSIST IF EXISTS {name}")
-    return Remedies(
+    return ServerFixes(
         my_cnf=[f"{name} = {value}" for name, value in options.items()],
         statements=statements,
-        restart_for=[
+        options_needing_restart=[
             name
             for name in options
             if not (
                 name in _DYNAMIC_SERVER_VARIABLES or name.startswith(_STARTUP_ONLY_OPTION_PREFIXES)
             )
         ],
-        on_command_line=[name for name in options if found.origin_of(name) is Origin.COMMAND_LINE],
+        options_on_command_line=[
+            name for name in options if found.origin_of(name) is VariableOrigin.COMMAND_LINE
+        ],
     )

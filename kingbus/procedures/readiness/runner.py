@@ -11,22 +11,22 @@ from typing import Final
 
 from kingbus.api_types import InstanceData
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.readiness import server_rules, site_rules
-from kingbus.procedures.readiness.inspection import inspect
-from kingbus.procedures.readiness.remedies import Remedies, collect_server_fixes
+from kingbus.procedures.readiness.inspection import inspect_server
+from kingbus.procedures.readiness.remedies import ServerFixes, collect_server_fixes
 from kingbus.procedures.readiness.shortfalls import (
-    Shortfall,
-    Step,
-    StepVerdict,
+    CheckedFeature,
+    FeatureVerdict,
+    UnmetRequirement,
     judge_readiness_by_step,
-    obstacles,
+    select_blocking_requirements,
 )
 from kingbus.procedures.shared import sightings
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.look import look
-from kingbus.servers.server import Account
-from kingbus.servers.server_info import GTID, POSITION_MODE
+from kingbus.servers.server import OperatorAccount
+from kingbus.servers.server_info import GTID_MODE, POSITION_MODE
 from kingbus.state.instances import ROLE_SOURCE
 
 PARALLEL_INSPECTIONS: Final = 8
@@ -43,19 +43,19 @@ class ServerReadiness:
     role: str
     is_candidate: bool
     version: str
-    shortfalls: Sequence[Shortfall]
-    remedies: Remedies = field(default_factory=Remedies)
+    unmet_requirements: Sequence[UnmetRequirement]
+    remedies: ServerFixes = field(default_factory=ServerFixes)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Readiness:
-    """The readiness of one channel. `shortfalls` are the relay's own unmet requirements, as opposed
-    to those of the `servers`.
+class ChannelReadiness:
+    """The readiness of one channel. `unmet_requirements` are the relay's own unmet requirements, as
+    opposed to those of the `servers`.
     """
 
     channel: str
-    steps: Sequence[StepVerdict]
-    shortfalls: Sequence[Shortfall] = ()
+    feature_verdicts: Sequence[FeatureVerdict]
+    unmet_requirements: Sequence[UnmetRequirement] = ()
     servers: Sequence[ServerReadiness] = ()
 
     @property
@@ -63,32 +63,41 @@ class Readiness:
         """Whether `kingbus doctor` has found a blocking problem for any feature or on any server. A
         replica that cannot be promoted counts even if another replica can.
         """
-        is_ready = all(each.is_ready for each in self.steps)
-        return not is_ready or any(obstacles(each.shortfalls) for each in self.servers)
+        is_ready = all(each.is_ready for each in self.feature_verdicts)
+        return not is_ready or any(
+            select_blocking_requirements(each.unmet_requirements) for each in self.servers
+        )
 
 
-def describe_uncheckable_channel(channel: str, reason: str, action: str = "") -> Readiness:
+def describe_uncheckable_channel(channel: str, reason: str, action: str = "") -> ChannelReadiness:
     """Build the `kingbus doctor` result for a channel whose servers cannot be checked at all."""
-    shortfalls = [Shortfall(step=Step.RELAY, text=reason, action=action)]
-    return Readiness(
+    shortfalls = [UnmetRequirement(feature=CheckedFeature.RELAY, text=reason, action=action)]
+    return ChannelReadiness(
         channel=channel,
-        steps=judge_readiness_by_step(shortfalls, (), {}, {}),
-        shortfalls=shortfalls,
+        feature_verdicts=judge_readiness_by_step(shortfalls, (), {}, {}),
+        unmet_requirements=shortfalls,
     )
 
 
-def report_crash_evidence(member: Member, channel: str, account: Account, address: str) -> None:
+def report_crash_evidence(
+    member: ClusterConnection, channel: str, account: OperatorAccount, address: str
+) -> None:
     """Report to the relay whether a restarted server had crashed, which the relay's own account may
     be unable to see.
 
     Otherwise a restart that `kingbus doctor` itself advised would leave the server marked as
     possibly crashed. If the report fails, the mark stays and is listed as an obstacle.
     """
-    with suppress(KingbusError), closing(account.at(address, login_seconds=5.0)) as server:
+    with (
+        suppress(KingbusError),
+        closing(account.create_server_connection(address, login_seconds=5.0)) as server,
+    ):
         sightings.report_server_start(member, channel, server, look(server))
 
 
-def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:
+def check_channel(
+    member: ClusterConnection, channel: str, account: OperatorAccount, *, outage: str = ""
+) -> ChannelReadiness:
     """Inspect one channel's relay and servers, and judge their readiness. This function blocks, and
     raises AdminApiError.
 
@@ -108,14 +117,14 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
     def check_server(row: InstanceData) -> ServerReadiness:
         address, is_source = row["address"], row["role"] == ROLE_SOURCE
         is_candidate = row["may_promote"] and not is_source
-        mode = POSITION_MODE if is_by_position else GTID
+        mode = POSITION_MODE if is_by_position else GTID_MODE
         try:
-            found = inspect(account, address, relay_user=status["mysql_user"], mode=mode)
+            found = inspect_server(account, address, relay_user=status["mysql_user"], mode=mode)
         except KingbusError as error:
-            version, remedies = "", Remedies()
+            version, remedies = "", ServerFixes()
             shortfalls = [
-                Shortfall(
-                    step=Step.RELAY if is_source else Step.FAILOVER,
+                UnmetRequirement(
+                    feature=CheckedFeature.RELAY if is_source else CheckedFeature.FAILOVER,
                     text=f"the server could not be checked as {account.user}: {error}",
                     action=error.hint,
                 )
@@ -129,13 +138,13 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
                 )
             else:
                 shortfalls = server_rules.list_plain_replica_advice(found)
-            version, remedies = found.facts.version, collect_server_fixes(found, shortfalls)
+            version, remedies = found.server_state.version, collect_server_fixes(found, shortfalls)
         return ServerReadiness(
             address=address,
             role=row["role"],
             is_candidate=is_candidate,
             version=version,
-            shortfalls=shortfalls,
+            unmet_requirements=shortfalls,
             remedies=remedies,
         )
 
@@ -144,8 +153,8 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
             threads.map(check_server, sorted(rows, key=lambda e: e["role"] != ROLE_SOURCE))
         )
     sources = [each for each in servers if each.role == ROLE_SOURCE]
-    of_source = [shortfall for each in sources for shortfall in each.shortfalls]
-    candidates = {each.address: each.shortfalls for each in servers if each.is_candidate}
+    of_source = [shortfall for each in sources for shortfall in each.unmet_requirements]
+    candidates = {each.address: each.unmet_requirements for each in servers if each.is_candidate}
     of_site = [
         each
         for each in site_rules.list_unmet_relay_requirements(
@@ -154,14 +163,17 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
         if all(each.text != other.text for other in of_source)
     ]
     if outage:
-        of_site.insert(0, Shortfall(step=Step.RELAY, text=outage))
+        of_site.insert(0, UnmetRequirement(feature=CheckedFeature.RELAY, text=outage))
     if not sources:
         of_site.append(
-            Shortfall(
-                step=Step.RELAY, text="no server is recorded as the source of this channel yet"
+            UnmetRequirement(
+                feature=CheckedFeature.RELAY,
+                text="no server is recorded as the source of this channel yet",
             )
         )
     steps = judge_readiness_by_step(
         of_site, of_source, candidates, site_rules.describe_feature_usage(status, account.user)
     )
-    return Readiness(channel=channel, steps=steps, shortfalls=of_site, servers=servers)
+    return ChannelReadiness(
+        channel=channel, feature_verdicts=steps, unmet_requirements=of_site, servers=servers
+    )

@@ -9,13 +9,13 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import InstanceData, SyncerStatusData
-from kingbus.procedures.readiness.inspection import Origin, ServerInspection
-from kingbus.procedures.readiness.shortfalls import Shortfall, Step
+from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
+from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.procedures.rejoin import rights as rejoin_rights
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.undo import rights as undo_rights
 from kingbus.servers import reserved_connection
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import (
     GLOBAL_PRIVILEGE_LEVEL,
     SEE_REPLICATION,
@@ -24,20 +24,26 @@ from kingbus.servers.privileges import (
 )
 from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
 from kingbus.servers.semi_sync import SAFE_SETTINGS, unsafe_commits_problem
-from kingbus.source.choice.advice import ERROR, WARNING, Check
+from kingbus.source.choice.advice import VERDICT_ERROR, VERDICT_WARNING, SettingCheckResult
 from kingbus.source.choice.fitness import (
-    Flaw,
-    Obstacle,
+    PromotionObstacle,
+    PromotionObstacleKind,
+    assess_promotion_fitness,
     describe_possible_row_loss,
-    judge,
     list_recorded_obstacles,
 )
-from kingbus.state.approvals import format_approve_command
-from kingbus.state.instances import Instance
+from kingbus.state.approvals import format_approve_address_command
+from kingbus.state.instances import DatabaseInstance
 from kingbus.statements.statement import Table
-from kingbus.texts import instance_add_command, source_reseeded_command, without_backticks
+from kingbus.texts import (
+    format_instance_add_command,
+    format_source_reseeded_command,
+    without_backticks,
+)
 
-MISSING_PRIVILEGE_CODES: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
+MISSING_PRIVILEGE_CODES: Final = frozenset(
+    {PromotionObstacleKind.PRIVILEGES.value, PromotionObstacleKind.PLUGIN.value}
+)
 """The codes of promotion obstacles that depend on the privileges of the MySQL user who promotes,
 rather than on the state of the server.
 """
@@ -47,12 +53,12 @@ _READ_ACCOUNTS_PRIVILEGES: Final[PrivilegeNeeds] = (
 )
 _DURABILITY_VARIABLES: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
 _FEATURE_BY_SETTING: Final = {
-    "binlog_format": Step.UNDO,
-    "binlog_row_image": Step.UNDO,
-    "binlog_row_metadata": Step.UNDO,
-    "gtid_strict_mode": Step.FAILOVER,
-    **dict.fromkeys(LOG_REPLICA_UPDATES_NAMES, Step.FAILOVER),
-    **dict.fromkeys(_DURABILITY_VARIABLES, Step.FAILOVER),
+    "binlog_format": CheckedFeature.UNDO,
+    "binlog_row_image": CheckedFeature.UNDO,
+    "binlog_row_metadata": CheckedFeature.UNDO,
+    "gtid_strict_mode": CheckedFeature.FAILOVER,
+    **dict.fromkeys(LOG_REPLICA_UPDATES_NAMES, CheckedFeature.FAILOVER),
+    **dict.fromkeys(_DURABILITY_VARIABLES, CheckedFeature.FAILOVER),
 }
 """Maps each setting that `kingbus source check` examines to the feature that depends on it, such as
 undo or failover. Settings that are not listed concern basic relaying.
@@ -73,14 +79,16 @@ precise checks of their own.
 
 def list_unmet_source_requirements(
     found: ServerInspection, row: InstanceData, status: SyncerStatusData
-) -> list[Shortfall]:
+) -> list[UnmetRequirement]:
     """List the requirements that the source does not meet."""
-    facts = found.facts
+    facts = found.server_state
     switching = rights.SEMI_SYNC_SWITCH_PRIVILEGES + (
         rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
     )
     undoing = undo_rights.REQUIRED_UNDO_PRIVILEGES
-    if any(each.name == "binlog_format" and each.verdict == WARNING for each in found.checks):
+    if any(
+        each.name == "binlog_format" and each.verdict == VERDICT_WARNING for each in found.checks
+    ):
         undoing += undo_rights.SET_BINLOG_FORMAT_PRIVILEGES
     shortfalls = [
         *_check_settings(found, is_source=True),
@@ -90,18 +98,22 @@ def list_unmet_source_requirements(
         *_check_address_approved(row),
         *_check_privileges(
             facts,
-            Step.SEMI_SYNC,
+            CheckedFeature.SEMI_SYNC,
             switching,
             rights.KILL_COMMITS_PRIVILEGES + rights.KILL_SESSIONS_PRIVILEGES,
         ),
         *_check_failover_privileges(facts),
-        *_check_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS_PRIVILEGES),
+        *_check_privileges(
+            facts, CheckedFeature.UNDO, undoing, undo_rights.SEE_TRIGGERS_PRIVILEGES
+        ),
     ]
-    if (entry := Instance.of(row)).suspect:
-        action = f"to accept its rows as they are: {source_reseeded_command(facts.uuid)}"
+    if (entry := DatabaseInstance.from_api_row(row)).suspect:
+        action = f"to accept its rows as they are: {format_source_reseeded_command(facts.uuid)}"
         shortfalls.append(
-            Shortfall(
-                step=Step.FAILOVER, text=describe_possible_row_loss(entry).reason, action=action
+            UnmetRequirement(
+                feature=CheckedFeature.FAILOVER,
+                text=describe_possible_row_loss(entry).reason,
+                action=action,
             )
         )
     if status["semi_sync"]:
@@ -111,24 +123,28 @@ def list_unmet_source_requirements(
 
 def list_unmet_candidate_needs(
     found: ServerInspection, row: InstanceData, ours: frozenset[str]
-) -> list[Shortfall]:
+) -> list[UnmetRequirement]:
     """List the requirements that a promotion candidate does not meet.
 
     `ours` are the addresses and identities of the relay and its sources.
     """
-    facts = found.facts
-    flaws = obstacles_to_promotion(Instance.of(row), facts, ours)
+    facts = found.server_state
+    flaws = obstacles_to_promotion(DatabaseInstance.from_api_row(row), facts, ours)
     shortfalls = [_obstacle_to_unmet_requirement(each, found) for each in flaws]
     known = {each.flaw.value for each in flaws}
-    if not facts.grants.satisfies_needs(rights.ALWAYS, facts.dialect):
+    if not facts.grants.satisfies_needs(rights.REQUIRED_PROMOTION_PRIVILEGES, facts.dialect):
         known |= MISSING_PRIVILEGE_CODES
     # Also report the cluster leader's verdict on this replica. Only the leader has compared the
     # replica's transaction history with the relay's, and knows the privileges of the failover
     # guard's MySQL user.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
-        shortfalls.append(Shortfall(step=Step.FAILOVER, text=text, action=row["hint"]))
-    explained = {name for each in shortfalls for name in each.options} | _BINLOG_FILTER_OPTIONS
+        shortfalls.append(
+            UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text, action=row["hint"])
+        )
+    explained = {
+        name for each in shortfalls for name in each.my_cnf_options
+    } | _BINLOG_FILTER_OPTIONS
     return [
         *shortfalls,
         *_check_settings(
@@ -143,53 +159,66 @@ def list_unmet_candidate_needs(
     ]
 
 
-def list_plain_replica_advice(found: ServerInspection) -> list[Shortfall]:
+def list_plain_replica_advice(found: ServerInspection) -> list[UnmetRequirement]:
     """List the recommendations of `kingbus doctor` for a replica that is never promoted, but whose
     replication the failover guard keeps running. None of them blocks a feature.
     """
     shortfalls = [
-        *_check_waiting_applier(found.facts),
-        *_check_privileges(found.facts, Step.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES),
+        *_check_waiting_applier(found.server_state),
+        *_check_privileges(
+            found.server_state, CheckedFeature.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES
+        ),
         *_check_starts_read_only(found),
     ]
     return [replace(each, is_advice=True) for each in shortfalls]
 
 
 def obstacles_to_promotion(
-    entry: Instance | None, facts: Facts, ours: frozenset[str]
-) -> list[Obstacle]:
+    entry: DatabaseInstance | None, facts: DatabaseServerFacts, ours: frozenset[str]
+) -> list[PromotionObstacle]:
     """List all obstacles to a server's promotion. A real promotion reports only the first."""
     found = [] if entry is None else list(list_recorded_obstacles(entry, facts.uuid))
-    waived = {Flaw(each) for each in MISSING_PRIVILEGE_CODES}
+    waived = {PromotionObstacleKind(each) for each in MISSING_PRIVILEGE_CODES}
     if not facts.grants.satisfies_needs(SEE_REPLICATION, facts.dialect):
         # Ignore stopped replication, because this MySQL user lacks the privilege to see the
         # server's channels.
-        waived.add(Flaw.STOPPED)
-    while (judged := judge(None, facts, None, ours=ours, waived=waived)).verdict == "unfit":
-        found.append(Obstacle(Flaw(judged.code), judged.reason, judged.hint))
-        waived.add(Flaw(judged.code))
+        waived.add(PromotionObstacleKind.STOPPED)
+    while (
+        judged := assess_promotion_fitness(None, facts, None, ours=ours, waived=waived)
+    ).verdict == "unfit":
+        found.append(
+            PromotionObstacle(PromotionObstacleKind(judged.code), judged.reason, judged.hint)
+        )
+        waived.add(PromotionObstacleKind(judged.code))
     return found
 
 
-def _obstacle_to_unmet_requirement(obstacle: Obstacle, found: ServerInspection) -> Shortfall:
-    shortfall = Shortfall(step=Step.FAILOVER, text=obstacle.reason, action=obstacle.hint)
-    if obstacle.flaw is Flaw.UNLOGGED:
-        return replace(shortfall, options={found.facts.unlogged: "ON"})
+def _obstacle_to_unmet_requirement(
+    obstacle: PromotionObstacle, found: ServerInspection
+) -> UnmetRequirement:
+    shortfall = UnmetRequirement(
+        feature=CheckedFeature.FAILOVER, text=obstacle.reason, action=obstacle.hint
+    )
+    if obstacle.flaw is PromotionObstacleKind.UNLOGGED:
+        return replace(shortfall, my_cnf_options={found.server_state.unlogged: "ON"})
     return shortfall
 
 
-def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[UnmetRequirement]:
     """Turn the results of `source check` into unmet requirements.
 
     A candidate's settings matter only once it is the source, so for a candidate most results are
     only advice.
     """
-    lax = {each.partition("=")[0] for each in found.facts.lax_flushing}
+    lax = {each.partition("=")[0] for each in found.server_state.lax_flushing}
     for check in found.checks:
-        step, text = _FEATURE_BY_SETTING.get(check.name, Step.RELAY), _describe_check(check)
+        step, text = (
+            _FEATURE_BY_SETTING.get(check.name, CheckedFeature.RELAY),
+            _describe_check(check),
+        )
         is_advice = not (is_source and check.name in _SETTINGS_REQUIRED_AT_SOURCE)
-        if check.verdict == ERROR:
-            step, is_advice = Step.RELAY if is_source else Step.FAILOVER, False
+        if check.verdict == VERDICT_ERROR:
+            step, is_advice = CheckedFeature.RELAY if is_source else CheckedFeature.FAILOVER, False
         elif check.name in lax:
             is_advice = False
             text = (
@@ -197,49 +226,52 @@ def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Sho
                 "suspect, so that no guard promotes it or makes it writable"
             )
         elif check.name in _SKIPPED_SETTING_WARNINGS or not (
-            check.verdict == WARNING or check.wanted
+            check.verdict == VERDICT_WARNING or check.wanted
         ):
             continue
         elif check.name in LOG_REPLICA_UPDATES_NAMES:
             text = f"{check.name} is OFF: its binary log lacks what it applies as a replica"
-        yield Shortfall(
-            step=step,
+        yield UnmetRequirement(
+            feature=step,
             text=text,
             is_advice=is_advice,
             action="" if check.wanted else check.hint,
-            options=check.wanted,
+            my_cnf_options=check.wanted,
         )
 
 
-def _describe_check(check: Check) -> str:
+def _describe_check(check: SettingCheckResult) -> str:
     # A check that only gives advice has its reason in the hint, before the colon and the SQL
     # statement.
     return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
 
 
-def _check_source_is_writable(facts: Facts) -> Iterator[Shortfall]:
+def _check_source_is_writable(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     if facts.guards:
         opening = "; ".join(statements.make_writable_statements(facts))
         action = f"if it is meant to be the primary, run there: {opening}"
         for step, what in (
-            (Step.SEMI_SYNC, "confirms no commits"),
-            (Step.UNDO, "cannot apply an undo"),
+            (CheckedFeature.SEMI_SYNC, "confirms no commits"),
+            (CheckedFeature.UNDO, "cannot apply an undo"),
         ):
-            yield Shortfall(
-                step=step, text=f"the source is read-only, and so it {what}", action=action
+            yield UnmetRequirement(
+                feature=step, text=f"the source is read-only, and so it {what}", action=action
             )
 
 
-def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
+def _check_starts_read_only(found: ServerInspection) -> Iterator[UnmetRequirement]:
     """Recommend `read_only = ON` in `my.cnf`, so that the server does not accept writes right after
     a restart. Yield nothing if an option file or the command line already sets that.
     """
-    facts, configured = found.facts, {Origin.OPTION_FILE, Origin.COMMAND_LINE}
+    facts, configured = (
+        found.server_state,
+        {VariableOrigin.OPTION_FILE, VariableOrigin.COMMAND_LINE},
+    )
     if any(found.origin_of(name) in configured for name in facts.guards):
         return
-    is_unknown = found.origin_of("read_only") is Origin.UNKNOWN
-    yield Shortfall(
-        step=Step.FAILOVER,
+    is_unknown = found.origin_of("read_only") is VariableOrigin.UNKNOWN
+    yield UnmetRequirement(
+        feature=CheckedFeature.FAILOVER,
         text="every server should start read-only, "
         + (
             "and this server does not show whether its configuration sets read_only"
@@ -252,45 +284,49 @@ def _check_starts_read_only(found: ServerInspection) -> Iterator[Shortfall]:
         "GLOBAL read_only = OFF"
         if facts.is_writable
         else "",
-        options={"read_only": "ON"},
+        my_cnf_options={"read_only": "ON"},
     )
 
 
 def _check_acknowledgements(
     found: ServerInspection, status: SyncerStatusData
-) -> Iterator[Shortfall]:
+) -> Iterator[UnmetRequirement]:
     """Yield the problems at the source that would undermine semi-sync with the relay.
 
     These are other semi-sync replicas that could acknowledge commits in the relay's place, and a
     relay user that could not log in once waiting commits fill max_connections.
     """
-    facts, semi_sync = found.facts, found.facts.semi_sync
+    facts, semi_sync = found.server_state, found.server_state.semi_sync
     # Check for other semi-sync replicas only while the relay's semi-sync is off. Once it is on, the
     # relay reports that problem itself.
     if semi_sync is not None and not status["semi_sync"]:
         settings = {**semi_sync.settings, "enabled": "ON"}
         waiting = replace(semi_sync, settings=settings, is_waiting=True)
         if shared := unsafe_commits_problem(facts.address, waiting, others=semi_sync.clients):
-            yield Shortfall(
-                step=Step.SEMI_SYNC, text=shared.cause, action=without_backticks(shared.advice)
+            yield UnmetRequirement(
+                feature=CheckedFeature.SEMI_SYNC,
+                text=shared.cause,
+                action=without_backticks(shared.advice),
             )
     if not (found.relay_accounts or status["semi_sync"]):
-        yield Shortfall(
-            step=Step.SEMI_SYNC,
+        yield UnmetRequirement(
+            feature=CheckedFeature.SEMI_SYNC,
             text=f"the privileges of the relay's user {status['mysql_user']} were not checked, "
             f"because {facts.grants.account} may not read the schema mysql",
             is_advice=True,
             action="grant the privileges to read the schema mysql, and repeat this command",
-            needs=_READ_ACCOUNTS_PRIVILEGES,
+            missing_privileges=_READ_ACCOUNTS_PRIVILEGES,
         )
     for grants in found.relay_accounts:
-        if lockout := reserved_connection.lockout(facts.address, grants, facts.dialect):
+        if lockout := reserved_connection.max_connections_lockout_problem(
+            facts.address, grants, facts.dialect
+        ):
             is_harmless = reserved_connection.is_grant_safe_for_replicas(facts.dialect)
-            yield Shortfall(
-                step=Step.SEMI_SYNC,
+            yield UnmetRequirement(
+                feature=CheckedFeature.SEMI_SYNC,
                 text=lockout.text,
                 action="" if is_harmless else without_backticks(lockout.advice),
-                statements=reserved_connection.reserved_connection_grants(
+                sql_statements=reserved_connection.reserved_connection_grants(
                     grants.account, facts.dialect
                 )
                 if is_harmless
@@ -298,71 +334,76 @@ def _check_acknowledgements(
             )
 
 
-def _check_thread_pool(found: ServerInspection, *, is_source: bool) -> Iterator[Shortfall]:
+def _check_thread_pool(found: ServerInspection, *, is_source: bool) -> Iterator[UnmetRequirement]:
     if found.has_pool_without_extra_port:
-        yield Shortfall(
-            step=Step.SEMI_SYNC if is_source else Step.FAILOVER,
-            text=reserved_connection.thread_pool_lockout_problem(found.facts.address).text,
+        yield UnmetRequirement(
+            feature=CheckedFeature.SEMI_SYNC if is_source else CheckedFeature.FAILOVER,
+            text=reserved_connection.thread_pool_lockout_problem(found.server_state.address).text,
             action="let the kingbus nodes reach both the server's normal port and its "
             "extra_port directly",
-            options=reserved_connection.THREAD_POOL_BYPASS_OPTIONS,
+            my_cnf_options=reserved_connection.THREAD_POOL_BYPASS_OPTIONS,
         )
 
 
-def _check_semi_sync_persists(found: ServerInspection) -> Iterator[Shortfall]:
+def _check_semi_sync_persists(found: ServerInspection) -> Iterator[UnmetRequirement]:
     """Advise putting the semi-sync options into `my.cnf` at a source that has no SET PERSIST."""
-    semi_sync = found.facts.semi_sync
-    if semi_sync is None or not semi_sync.is_enabled or found.facts.dialect.can_persist:
+    semi_sync = found.server_state.semi_sync
+    if semi_sync is None or not semi_sync.is_enabled or found.server_state.dialect.can_persist:
         return
     options = {
         variable: value
         for name, value in (SAFE_SETTINGS | {"enabled": "ON"}).items()
         if name in semi_sync.settings
-        and found.origin_of(variable := semi_sync.variable(name)) is Origin.UNKNOWN
+        and found.origin_of(variable := semi_sync.variable_name_for(name)) is VariableOrigin.UNKNOWN
     }
-    if options and not found.facts.is_in_group:
-        yield Shortfall(
-            step=Step.SEMI_SYNC,
+    if options and not found.server_state.is_in_group:
+        yield UnmetRequirement(
+            feature=CheckedFeature.SEMI_SYNC,
             text="a restart switches semi-sync off unless my.cnf has its settings, and the server "
             "does not show whether it has them",
             is_advice=True,
-            options=options,
+            my_cnf_options=options,
         )
 
 
-def _check_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
+def _check_waiting_applier(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     if facts.semi_sync is not None and facts.semi_sync.lacks_semi_sync_replicas:
-        yield Shortfall(
-            step=Step.FAILOVER,
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
             text="semi-sync is on at this replica, so its applier waits for acknowledgements "
             "that nobody sends",
-            action=instance_add_command(facts.address),
-            options={facts.semi_sync.variable("enabled"): "OFF"},
+            action=format_instance_add_command(facts.address),
+            my_cnf_options={facts.semi_sync.variable_name_for("enabled"): "OFF"},
         )
 
 
-def _check_address_approved(row: InstanceData) -> Iterator[Shortfall]:
+def _check_address_approved(row: InstanceData) -> Iterator[UnmetRequirement]:
     if not row.get("is_approved", True):
-        yield Shortfall(
-            step=Step.FAILOVER,
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
             text="guards do not log in at this server, because no administrator has approved "
             "its address for automatic failover",
-            action=format_approve_command(row["address"]),
+            action=format_approve_address_command(row["address"]),
         )
 
 
-def _check_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
+def _check_failover_privileges(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
     """Find the missing privileges for a failover. Every server needs the same privileges, since a
     failover swaps their roles.
     """
-    always = rights.ALWAYS + rejoin_rights.REQUIRED_PRIVILEGES
+    always = rights.REQUIRED_PROMOTION_PRIVILEGES + rejoin_rights.REQUIRED_PRIVILEGES
     always += rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
-    return _check_privileges(facts, Step.FAILOVER, always, rejoin_rights.OPTIONAL_PRIVILEGES)
+    return _check_privileges(
+        facts, CheckedFeature.FAILOVER, always, rejoin_rights.OPTIONAL_PRIVILEGES
+    )
 
 
 def _check_privileges(
-    facts: Facts, step: Step, always: PrivilegeNeeds, sometimes: PrivilegeNeeds = ()
-) -> Iterator[Shortfall]:
+    facts: DatabaseServerFacts,
+    step: CheckedFeature,
+    always: PrivilegeNeeds,
+    sometimes: PrivilegeNeeds = (),
+) -> Iterator[UnmetRequirement]:
     """Find the privileges that the MySQL user lacks for a feature such as failover. A missing
     privilege in `always` blocks the feature, and one in `sometimes` only causes advice.
 
@@ -375,4 +416,6 @@ def _check_privileges(
         ):
             purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need in lacked))
             text = f"{facts.grants.account} lacks privileges {purposes}"
-            yield Shortfall(step=step, text=text, is_advice=is_advice, needs=lacked)
+            yield UnmetRequirement(
+                feature=step, text=text, is_advice=is_advice, missing_privileges=lacked
+            )

@@ -138,32 +138,32 @@ class BackupError(KingbusError):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BackupState:
+class BackupContents:
     """Describes which transactions a backup contains: either the GTID set `gtids`, or everything
-    before a binlog `file` and `position` of the source.
+    before a binlog `binlog_file` and `position` of the source.
 
-    `claimed` is the GTID set that loading the dump sets as gtid_purged, if that set may list more
-    than the dump contains. `doubt` is a warning about why the dump may not match its GTID set.
-    `tables` lists a dump's tables with their row counts, if they were counted. `schemas` lists the
-    schemas of a physical backup.
+    `claimed_gtids` is the GTID set that loading the dump sets as gtid_purged, if that set may list
+    more than the dump contains. `warning` is a warning about why the dump may not match its GTID
+    set. `tables` lists a dump's tables with their row counts, if they were counted. `schemas` lists
+    the schemas of a physical backup.
     """
 
     gtids: GtidSet | None = None
-    file: str = ""
+    binlog_file: str = ""
     position: int = 0
-    claimed: GtidSet | None = None
-    doubt: str = ""
-    may_be_ahead: bool = field(default=False, compare=False)
+    claimed_gtids: GtidSet | None = None
+    warning: str = ""
+    may_contain_later_changes: bool = field(default=False, compare=False)
     """Whether the dump may contain changes beyond its GTID set, because nothing shows that it was
     taken from one consistent snapshot.
     """
-    written_at: float = field(default=0.0, compare=False)
+    file_modified_at: float = field(default=0.0, compare=False)
     tables: Mapping[Table, int | None] | None = None
-    programs: Mapping[str, int] = field(default_factory=dict)
+    stored_program_counts: Mapping[str, int] = field(default_factory=dict)
     schemas: Sequence[str] = ()
 
 
-def parse_backup_text(text: str) -> BackupState | None:
+def parse_backup_text(text: str) -> BackupContents | None:
     """Parse a backup's contents from its text, or return None if the format is unknown.
 
     Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
@@ -174,7 +174,7 @@ def parse_backup_text(text: str) -> BackupState | None:
     if dumped := _GTID_PURGED_PATTERN.search(text):
         return _parse_mysqldump(text, _parse_gtid_set(dumped[1]), at=dumped.start())
     if positions := _GTID_SLAVE_POS_PATTERN.findall(text):
-        return BackupState(gtids=_combine_gtid_sets(positions))
+        return BackupContents(gtids=_combine_gtid_sets(positions))
     if info := _XTRABACKUP_INFO_PATTERN.search(text):
         return _make_backup_state(info[3], info[1], info[2])
     if _MYDUMPER_SOURCE_SECTION.search(text) or _MYDUMPER_REPLICA_SECTION.search(text):
@@ -187,10 +187,10 @@ def parse_backup_text(text: str) -> BackupState | None:
         gtids = _parse_gtid_set(text)
     except MalformedGtidSetError:
         return None
-    return BackupState(gtids=gtids) if gtids else None
+    return BackupContents(gtids=gtids) if gtids else None
 
 
-def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
+def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupContents:
     """Determine which transactions a mysqldump contains, given the GTID_PURGED value `gtids` found
     at the offset `at` in its text.
 
@@ -202,16 +202,20 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     by = _MYSQLDUMP_VERSION_PATTERN.search(text, 0, _DUMP_HEADER_CHARS_MAX)
     version = parse_server_version(by[1]).numbers if by is not None else ()
     if not gtids:
-        return BackupState(gtids=gtids)
+        return BackupContents(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
         # These versions of mysqldump read the GTID set before the tables, even if they write it at
         # the end. They hold a lock only with certain options, so the dump may contain later
         # changes.
-        return BackupState(gtids=gtids, may_be_ahead=not _CHANGE_MASTER_PATTERN.search(text))
+        return BackupContents(
+            gtids=gtids, may_contain_later_changes=not _CHANGE_MASTER_PATTERN.search(text)
+        )
     is_late = _TABLE_STATEMENT_PATTERN.search(text, 0, at) is not None
     position = _CHANGE_MASTER_PATTERN.search(text) if version or is_late else None
     if is_late and position is not None:
-        return BackupState(file=position[1], position=int(position[2]), claimed=gtids)
+        return BackupContents(
+            binlog_file=position[1], position=int(position[2]), claimed_gtids=gtids
+        )
     if is_late:
         raise BackupError(
             "mysqldump looked up GTID_PURGED after it had read the tables, so that it may name "
@@ -227,10 +231,10 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
             "writes the source's position, too: the dump may lack the last transactions, or have "
             "later ones"
         )
-    return BackupState(gtids=gtids, doubt=doubt)
+    return BackupContents(gtids=gtids, warning=doubt)
 
 
-def _parse_mydumper(text: str) -> BackupState | None:
+def _parse_mydumper(text: str) -> BackupContents | None:
     own = section[1] if (section := _MYDUMPER_SOURCE_SECTION.search(text)) else ""
     applied = _MYDUMPER_REPLICA_SECTION.findall(text)
     sets = (
@@ -254,20 +258,20 @@ def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
     return GtidSet.parse(format_gtid_set(found))
 
 
-def _add_replica_gtids(found: BackupState | None, file: Path) -> BackupState | None:
+def _add_replica_gtids(found: BackupContents | None, file: Path) -> BackupContents | None:
     """Add the GTIDs that the server of a physical backup had applied as a replica."""
     for other in map(
         file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
     ):
         applied = parse_backup_text(other.read_text("latin-1")) if other.is_file() else None
         if applied is not None and applied.gtids:
-            found = found or BackupState()
+            found = found or BackupContents()
             gtids = _combine_gtid_sets(str(each) for each in (found.gtids, applied.gtids) if each)
             return replace(found, gtids=gtids)
     return found
 
 
-def _parse_mysql_shell(text: str) -> BackupState | None:
+def _parse_mysql_shell(text: str) -> BackupContents | None:
     try:
         metadata = json.loads(text)
     except (ValueError, RecursionError):
@@ -284,7 +288,7 @@ def _parse_mysql_shell(text: str) -> BackupState | None:
     return _make_backup_state(metadata["gtidExecuted"], *place)
 
 
-def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupState | None:
+def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupContents | None:
     """Build a backup's state from these fields, or return None if they name neither GTIDs nor a
     file.
 
@@ -293,7 +297,7 @@ def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupSta
     parsed = _parse_gtid_set(gtids) if gtids else GtidSet()
     if not parsed and not file:
         return None
-    return BackupState(gtids=parsed or None, file=file, position=int(position))
+    return BackupContents(gtids=parsed or None, binlog_file=file, position=int(position))
 
 
 def _parse_gtid_set(text: str) -> GtidSet:
@@ -304,7 +308,7 @@ def _parse_gtid_set(text: str) -> GtidSet:
     return GtidSet.parse(text.replace("\\n", "").strip().strip("'\""))
 
 
-def read_backup(path: Path, *, counts: bool = False) -> BackupState:
+def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
     """Read a backup's contents from its directory, from one of its files, or from a dump.
 
     A dump may be compressed. With `counts`, its rows are counted. This function blocks. It raises
@@ -336,13 +340,13 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
             hint="name its GTID set: --backup-gtids SET",
         )
     tables = counter.tables if counter is not None and counter.tables else None
-    doubts = [found.doubt]
+    doubts = [found.warning]
     if is_dump(head) and not has_end_mark(head):
         doubts.append(
             "the dump is compact and has no end mark such as `-- Dump completed`, so it may have "
             "been cut off unnoticed"
         )
-    if counter is not None and counter.keyless and found.may_be_ahead:
+    if counter is not None and counter.keyless and found.may_contain_later_changes:
         # A dump without a consistent snapshot may already contain changes that the recovery applies
         # again. Warn only about tables without a primary key, where that silently duplicates rows.
         # With a key, the repeated event stops replication or changes nothing.
@@ -354,10 +358,10 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
         doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")
     return replace(
         found,
-        doubt="; ".join(filter(None, doubts)),
-        written_at=status.st_mtime,
+        warning="; ".join(filter(None, doubts)),
+        file_modified_at=status.st_mtime,
         tables=tables,
-        programs=dict(counter.programs) if counter is not None else {},
+        stored_program_counts=dict(counter.programs) if counter is not None else {},
         schemas=schemas,
     )
 

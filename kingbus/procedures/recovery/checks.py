@@ -66,12 +66,12 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
     replication = status.replication
     if replication is not None and not has_interrupted_recovery(status):
         is_live = not replication.is_stopped
-        dialect = Dialect.of(status.flavor, status.version)
+        dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
         raise TargetError(
             f"the server {'is a live' if is_live else 'is still set up as a'} replica of "
             f"{replication.address}",
             hint="if the replication setup was merely restored with the backup, run on the "
-            f"server: {dialect.stop}; {dialect.detach}",
+            f"server: {dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}",
         )
     if not status.has_gtids:
         raise TargetError(
@@ -107,11 +107,12 @@ def check_gtids_cover_data(status: TargetStatus) -> None:
     """Raise TargetError if the restored server may contain transactions that its GTID set does not
     list, which the recovery would then apply a second time.
     """
-    if not status.tables:
+    if not status.user_table_count:
         return
     if not status.executed:
         raise TargetError(
-            f"the server has {status.tables} tables, but no GTID set for their content, so the "
+            f"the server has {status.user_table_count} tables, "
+            "but no GTID set for their content, so the "
             "recovery cannot tell where to start",
             hint="name the backup: --backup PATH or --backup-gtids SET",
         )
@@ -136,7 +137,7 @@ def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
     """
     if status.flavor == MARIADB:
         return bool(status.purged)
-    version = Dialect.of(status.flavor, status.version).version
+    version = Dialect.from_flavor_and_version(status.flavor, status.version).version
     if not _GTID_TABLE_SINCE_VERSION <= version < _GTID_TABLE_CURRENT_VERSION:
         return False
     return not find_missing_gtids(
@@ -148,7 +149,7 @@ def has_current_gtid_table(status: TargetStatus) -> bool:
     """Tell whether a physical copy of this server has its complete GTID set even without the binary
     logs, which is true from MySQL 8.0.17 on.
     """
-    dialect = Dialect.of(status.flavor, status.version)
+    dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
     return not dialect.is_mariadb and dialect.version >= _GTID_TABLE_CURRENT_VERSION
 
 
@@ -215,7 +216,7 @@ def check_earlier_skipped_gtids(
         )
 
 
-def is_left_out(applied: Mapping[str, bool | None]) -> bool:
+def were_certainly_skipped(applied: Mapping[str, bool | None]) -> bool:
     """Tell whether the unwanted transactions that the restored server counts as executed were
     certainly skipped, rather than applied.
 
@@ -251,7 +252,7 @@ def check_no_local_writes(status: TargetStatus) -> None:
     run of the recovery was interrupted.
     """
     if own := locally_written_gtids(status):
-        dialect = Dialect.of(status.flavor, status.version)
+        dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
         # Suggest setting the GTID set again only for MySQL. MariaDB stores its applied position
         # separately, so resetting the binary log does not lose it.
         rest = (
@@ -259,12 +260,14 @@ def check_no_local_writes(status: TargetStatus) -> None:
             if dialect.is_mariadb
             else reset_gtid_statements(status, status.executed.subtract(own))[1:]
         )
+        reset = [dialect.stop_replica_statement, dialect.reset_binary_logs_statement, *rest]
         raise TargetError(
             "the server has written transactions of its own "
             f"since the last run: {format_gtid_set(own)}",
             hint="if these transactions only fix the error that stopped the recovery, run on "
-            f"the server: {'; '.join([dialect.stop, dialect.forget, *rest])}; and repeat the "
-            "command",
+            "the server: "
+            f"{'; '.join(reset)}; "
+            "and repeat the command",
         )
 
 
@@ -316,7 +319,7 @@ def locally_written_gtids(status: TargetStatus) -> GtidSet:
         }
     else:
         own = {bytes.fromhex(status.server_uuid.replace("-", ""))}
-    return status.executed.only(own)
+    return status.executed.filter_by_uuids(own)
 
 
 def check_matches_backup(
@@ -343,7 +346,7 @@ def check_matches_backup(
     is_at_end = not (find_missing_gtids(end, has) or find_missing_gtids(has, end))
     if not more or (is_at_end and has != claimed):
         return
-    if status.tables and not backup:
+    if status.user_table_count and not backup:
         raise _empty_backup_error(status)
     statements = "; ".join(reset_gtid_statements(status, backup))
     raise TargetError(
@@ -365,7 +368,7 @@ def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     if has_interrupted_recovery(status):
         return []
     own = locally_written_gtids(status)
-    if status.tables and not backup and not status.executed.subtract(own):
+    if status.user_table_count and not backup and not status.executed.subtract(own):
         raise _empty_backup_error(status)
     if not (own or find_missing_gtids(status.executed, backup)):
         return []
@@ -383,7 +386,8 @@ def _empty_backup_error(status: TargetStatus) -> TargetError:
     empty. A likely cause is an unset shell variable in `--backup-gtids "$SET"`.
     """
     return TargetError(
-        f"the server has {status.tables} tables, but the given backup contains nothing: its GTID "
+        f"the server has {status.user_table_count} tables, but "
+        "the given backup contains nothing: its GTID "
         "set is empty",
         hint="give the GTID set that the backup contains",
     )
@@ -393,9 +397,13 @@ def reset_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
     """Return the statements that delete the server's binary log and give it the GTID set
     `backup`.
     """
-    dialect = Dialect.of(status.flavor, status.version)
+    dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
     setting = f"SET GLOBAL {variable}={quoted(format_gtid_set(backup))}"
     # Omit RESET MASTER on a MariaDB server whose binary log is disabled, because the statement
     # would fail there.
-    return [dialect.forget, setting] if status.has_binlog or not dialect.is_mariadb else [setting]
+    return (
+        [dialect.reset_binary_logs_statement, setting]
+        if status.has_binlog or not dialect.is_mariadb
+        else [setting]
+    )

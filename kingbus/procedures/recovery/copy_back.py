@@ -9,9 +9,9 @@ from typing import Final
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
 from kingbus.procedures.mistakes.shapes import quote_table_name
-from kingbus.procedures.recovery.evidence import some
-from kingbus.procedures.recovery.selection import format_only_option, has
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.evidence import format_first_names
+from kingbus.procedures.recovery.selection import format_only_option, is_table_selected
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.statements.statement import Table
 from kingbus.texts import quote_shell_word, quote_sql_identifier
 
@@ -26,9 +26,13 @@ def select_renames_to_follow(
     A table that the operator asked for by its earlier name keeps that name, because the rename may
     be the mistake.
     """
-    asked = TablePatterns.of(only, ignore_case=True)
-    kept = {table for table in tables if table not in renamed or has(asked, table)}
-    return {old: new for old, new in renamed.items() if not has(asked, old) and new not in kept}
+    asked = TablePatterns.from_patterns(only, ignore_case=True)
+    kept = {table for table in tables if table not in renamed or is_table_selected(asked, table)}
+    return {
+        old: new
+        for old, new in renamed.items()
+        if not is_table_selected(asked, old) and new not in kept
+    }
 
 
 def _rename_pairs(
@@ -57,8 +61,11 @@ def _rename_sql(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) 
     return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
 
 
-def commands(
-    tables: Sequence[Table], restored: Target, source: Address, renamed: Mapping[Table, Table]
+def build_copy_back_commands(
+    tables: Sequence[Table],
+    restored: RestoredServer,
+    source: Address,
+    renamed: Mapping[Table, Table],
 ) -> Iterator[str]:
     """Yield the shell lines that copy these tables to the source, one schema at a time.
 
@@ -84,7 +91,10 @@ def commands(
         sql = quote_shell_word(_rename_sql(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
-    schemas, steps = restored.schemas(), _rename_pairs(renamed, restored.tables_and_sequences())
+    schemas, steps = (
+        restored.read_schema_collations(),
+        _rename_pairs(renamed, restored.tables_and_sequences()),
+    )
     if steps:  # Parent tables are renamed too, because the dumped foreign keys name them.
         yield f"{rename(steps)} &&"
     by_schema: dict[str, list[str]] = {}
@@ -105,9 +115,9 @@ def commands(
         yield rename([(new, old) for old, new in reversed(steps)])
 
 
-def cautions(
+def list_copy_back_warnings(
     tables: Sequence[Table],
-    restored: Target,
+    restored: RestoredServer,
     *,
     only: Sequence[str],
     unapplied: Collection[str],
@@ -122,25 +132,29 @@ def cautions(
     if renamed:
         steps = _rename_pairs(renamed, restored.tables_and_sequences())
         yield (
-            f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
+            "The source has since renamed "
+            f"{format_first_names([f'{a} to {b}' for a, b in renamed.items()])}. "
             "The commands use the earlier names. To use the current names, put them into the "
             "copy commands, and first run on the restored server: "
-            f"{_rename_sql(steps, restored.schemas())}"
+            f"{_rename_sql(steps, restored.read_schema_collations())}"
         )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (
-            f"This server lacks the changes of {some(stale)}. Make those changes on this restored "
+            f"This server lacks the changes of {format_first_names(stale)}. "
+            "Make those changes on this restored "
             "server before you copy the tables back, or the source loses them."
         )
     if rounded := sorted(map(str, restored.list_tables_with_floats().intersection(tables))):
         yield (
-            f"A dump rounds the FLOAT values in all rows of {some(rounded)} to 6 digits. To keep "
+            "A dump rounds the FLOAT values in all rows of "
+            f"{format_first_names(rounded)} to 6 digits. To keep "
             "them, make those columns DOUBLE here, and FLOAT again at the source."
         )
     versioned = sorted(map(str, restored.list_versioned_tables().intersection(tables)))
     if versioned and restored.dialect.version < _DUMP_HISTORY_SINCE_VERSION:
         yield (
-            f"A dump made with this MariaDB version lacks the history of {some(versioned)}, which "
+            "A dump made with this MariaDB version lacks the history "
+            f"of {format_first_names(versioned)}, which "
             "is system-versioned."
         )
     tied = {
@@ -150,10 +164,13 @@ def cautions(
         if own in tables and other not in tables
     }
     if others := sorted(exact_table_pattern(table.schema, table.name) for table in tied):
-        wider = TablePatterns.of(only).patterns_extended_by(others) if only else others
+        wider = (
+            TablePatterns.from_patterns(only).patterns_with_tables_added(others) if only else others
+        )
         yield (
             "The recovered tables are not self-contained. Foreign keys tie them to "
-            f"{some(others)}, which is not copied. Rows that a cascade deleted there stay lost, "
+            f"{format_first_names(others)}, which is not copied. "
+            "Rows that a cascade deleted there stay lost, "
             "and rows may be left without their parents. To copy the related tables too, repeat "
             f"the command with {format_only_option(wider)}."
         )

@@ -12,7 +12,7 @@ from kingbus.statements.statement import Table
 
 DUMP_LINE_BYTES_MAX: Final = 64 << 20
 """The longest line that is parsed. A table with a longer line gets no row count."""
-TABLES_MAX: Final = 1_000_000
+COUNTED_TABLES_MAX: Final = 1_000_000
 SYSTEM_SCHEMAS: Final = ("mysql", "information_schema", "performance_schema", "sys")
 
 _DUMP_HEADER_CHARS_MAX: Final = 4096
@@ -126,14 +126,14 @@ class RowCounter:
             self._begun += first
         if not lines:
             return
-        self._take(bytes(self._begun), is_whole=not self._is_too_long)
+        self._parse_dump_line(bytes(self._begun), is_whole=not self._is_too_long)
         self._begun, self._is_too_long = bytearray(lines.pop()), False
         for line in lines:
-            self._take(line, is_whole=True)
+            self._parse_dump_line(line, is_whole=True)
 
-    def _take(self, line: bytes, *, is_whole: bool) -> None:
+    def _parse_dump_line(self, line: bytes, *, is_whole: bool) -> None:
         if self._filled is not None and line.startswith(b"("):
-            self._count(self._filled, line, is_whole=is_whole)
+            self._count_inserted_rows(self._filled, line, is_whole=is_whole)
             return
         self._filled = None
         if (program := _STORED_PROGRAM_PATTERN.match(line)) and self._schema not in {
@@ -163,7 +163,7 @@ class RowCounter:
             table := self._resolve_table_name(found[1])
         ):
             self._filled = table
-            self._count(table, line.partition(b" VALUES")[2], is_whole=is_whole)
+            self._count_inserted_rows(table, line.partition(b" VALUES")[2], is_whole=is_whole)
 
     def _parse_table_detail_line(self, table: Table, line: bytes) -> None:
         if _UNCOUNTED_ENGINE_PATTERN.match(line):
@@ -177,11 +177,11 @@ class RowCounter:
             self.partial[table] = None
 
     def _resolve_table_name(self, name: bytes) -> Table | None:
-        if self._schema in {"", *SYSTEM_SCHEMAS} or len(self.tables) >= TABLES_MAX:
+        if self._schema in {"", *SYSTEM_SCHEMAS} or len(self.tables) >= COUNTED_TABLES_MAX:
             return None
         return Table(self._schema, _unquote_identifier(name))
 
-    def _count(self, table: Table, rows: bytes, *, is_whole: bool) -> None:
+    def _count_inserted_rows(self, table: Table, rows: bytes, *, is_whole: bool) -> None:
         bare = b"".join(rows.replace(b"\\\\", b"").replace(b"\\'", b"").split(b"'")[::2])
         before = self.tables.get(table, 0)
         count = bare.count(b"),(") + (b"(" in bare)

@@ -40,7 +40,7 @@ def check_dumped_tables_exist(
     `there` lists the dump's tables that were found on that server.
     """
     if missing := [str(table) for table in dumped if table not in there]:
-        raise _backup_mismatch_error(f"it lacks {some(missing)}", backup)
+        raise _backup_mismatch_error(f"it lacks {format_first_names(missing)}", backup)
 
 
 def check_row_count_matches(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
@@ -68,7 +68,7 @@ def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet
     there = {schema.lower() for schema in found}
     if missing := [schema for schema in kept if schema.lower() not in there]:
         raise _backup_mismatch_error(
-            f"it lacks the schemas {some(missing)}, which the backup contains", backup
+            f"it lacks the schemas {format_first_names(missing)}, which the backup contains", backup
         )
 
 
@@ -126,7 +126,8 @@ def check_discard_confirmed(status: TargetStatus, discarded: GtidSet | None) -> 
     if discarded is None or format_gtid_set(discarded) != named:
         raise TargetError(
             "the server's binary log and GTID set would be reset, but nothing shows that it "
-            f"holds just this backup and no other data. The server has {status.tables:,} tables "
+            "holds just this backup and no other data. The server "
+            f"has {status.user_table_count:,} tables "
             f"and the transactions {escape_and_truncate(named, GTID_SET_CHARS_MAX)}",
             hint="check the address. If these transactions only come from restoring the backup: "
             f"--discard-gtids '{named}'",
@@ -151,7 +152,7 @@ def cascaded_tables(
     )
 
 
-def some(names: Sequence[str]) -> str:
+def format_first_names(names: Sequence[str]) -> str:
     """Format the first few names for a message, followed by the number of remaining names."""
     return ", ".join(map(escape_and_truncate, names[:NAMES_IN_MESSAGE_MAX])) + and_more_suffix(
         len(names) - NAMES_IN_MESSAGE_MAX

@@ -10,7 +10,7 @@ from kingbus.rows.exact_rows import split_raw_row_values
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.statements.course import SchemaHistory, Step, trace_column_changes
+from kingbus.statements.course import LoggedDdlStatement, SchemaHistory, trace_column_changes
 from kingbus.statements.statement import DELETE, INSERT, Table
 
 
@@ -24,7 +24,7 @@ class RemovedNullScanner(TransactionReader):
     ) -> None:
         """Set up the scan. `course_of` returns a table's schema history from a given GTID on."""
         super().__init__()
-        self.found: dict[tuple[Table, str], Step] = {}
+        self.found: dict[tuple[Table, str], LoggedDdlStatement] = {}
         """For each table and column with a removed NULL, the DDL step that makes the column NOT
         NULL.
         """
@@ -34,20 +34,24 @@ class RemovedNullScanner(TransactionReader):
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         course = self._course_of(self.gtid, table)
         kind = ROW_EVENTS[event[EVENT_TYPE_OFFSET]]
-        names = [spec.name for spec in course.former or ()]
+        names = [spec.name for spec in course.initial_columns or ()]
         mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
         for column in trace_column_changes(course.steps, names) if names else ():
-            required = [(step, spec) for step, spec in column.specs if spec.is_nullable is False]
+            required = [
+                (step, spec)
+                for step, spec in column.definitions_by_statement
+                if spec.is_nullable is False
+            ]
             if not required or (key := (table, required[0][1].name)) in self.found:
                 continue
-            first, has_null = column.specs[0][1], False
-            if column.old in names[: len(mapped.columns)]:
-                at = names.index(column.old)
+            first, has_null = column.definitions_by_statement[0][1], False
+            if column.old_name in names[: len(mapped.columns)]:
+                at = names.index(column.old_name)
                 if mapped.columns[at].is_nullable and kind != INSERT:
                     has_null = any(
                         row.get(at, b"") is None for row in split_raw_row_values(mapped, event)[0]
                     )
-            elif not (column.old or first.is_generated or first.is_nullable is False):
+            elif not (column.old_name or first.is_generated or first.is_nullable is False):
                 # The column was added after these rows were deleted. If the recovery keeps the
                 # rows, no backfill reaches them, so they hold NULL in the new column.
                 has_null = kind == DELETE and first.default in {"", NULL}

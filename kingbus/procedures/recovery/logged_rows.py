@@ -18,10 +18,10 @@ from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import TableStructure
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.exact_rows import UNLOGGED_VALUE, RowImage
-from kingbus.statements.parser import Effect
+from kingbus.statements.parser import StatementEffect
 from kingbus.statements.statement import Statement, Table
 
 SAMPLED_TABLES_MAX: Final = 50
@@ -31,42 +31,42 @@ GTID position in the binlog.
 """
 KEYLESS_ROWS_MAX: Final = 10
 """The most rows sampled from a table without a unique key, where each lookup is a scan."""
-_STATES_PER_ROW_MAX: Final = 8
+_ROW_VERSIONS_KEPT_MAX: Final = 8
 _UNPACKED_BYTES_MAX: Final = 8 << 20
 """The limit on uncompressed bytes, because a compressed transaction may expand far beyond its
 size.
 """
 
-Key = tuple[str, ...]
+RowKey = tuple[str, ...]
 
 
 @dataclass(slots=True, kw_only=True)
-class LoggedRow:
+class ExpectedRowState:
     """The values that one row must have on the restored server, according to a row event of the
     transaction `gtid`.
 
     An empty `image` means that the row must not exist.
     """
 
-    shape: TableStructure
-    key: Key
+    table_structure: TableStructure
+    key: RowKey
     image: RowImage
     gtid: str
-    is_later: bool
+    is_from_later_transaction: bool
     """Whether the transaction `gtid` comes after the server's GTID position, so that the server
     should not have applied it yet.
     """
-    order: int = 0
+    change_sequence_number: int = 0
     """For a row that was changed before the server's GTID position, the sequence number of that
     change. A higher number is a more recent change.
     """
-    others: list[RowImage] = field(default_factory=list)
+    other_versions: list[RowImage] = field(default_factory=list)
     """Other states of the row, nearest first: its earlier states if the row was sampled before the
     server's GTID position, and otherwise its later states.
     """
-    changed_by: list[str] = field(default_factory=list)
+    later_change_gtids: list[str] = field(default_factory=list)
     """For a row that was sampled after the server's GTID position, the GTIDs of the transactions
-    that produced its later states (`others`).
+    that produced its later states (`other_versions`).
     """
 
 
@@ -91,51 +91,53 @@ class BinlogRowSampler(TransactionReader):
         self._count = 0
         self._shape_of = shape_of
         self._shapes: dict[Table, TableStructure | None] = {}
-        self._columns: dict[Table, list[Definition]] = {}
+        self._columns: dict[Table, list[ColumnDefinition]] = {}
         self._decoders = RowDecoderCache(self._columns, is_mariadb=is_mariadb)
-        self._earlier: dict[Table, dict[Key, LoggedRow]] = {}
-        self._later: dict[Table, dict[Key, LoggedRow]] = {}
+        self._earlier: dict[Table, dict[RowKey, ExpectedRowState]] = {}
+        self._later: dict[Table, dict[RowKey, ExpectedRowState]] = {}
         self._hidden: set[Table] = set()
         self._is_over = False
         self._bytes = 0
 
-    def take(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         if not self._is_over:
-            super().take(data)
+            super().feed(data)
 
-    def end(self) -> None:
+    def end_transaction(self) -> None:
         """Finish a transaction without checking that its events are complete, because the sample
         may contain only the beginning of the last transaction.
         """
 
-    def __iter__(self) -> Iterator[LoggedRow]:
+    def __iter__(self) -> Iterator[ExpectedRowState]:
         for side in (self._later, self._earlier):
             for rows in side.values():
                 yield from rows.values()
 
-    def is_followed(self, row: LoggedRow) -> bool:
+    def are_later_changes_known(self, row: ExpectedRowState) -> bool:
         """Tell whether all changes that the scanned later transactions made to this row are known
         and listed in `row.others`.
         """
-        is_hidden = self._is_over or any(map(row.shape.table.meets, self._hidden))
-        return not is_hidden and len(row.others) < _STATES_PER_ROW_MAX
+        is_hidden = self._is_over or any(
+            map(row.table_structure.table.may_be_same_table, self._hidden)
+        )
+        return not is_hidden and len(row.other_versions) < _ROW_VERSIONS_KEPT_MAX
 
-    def _read(self, event: bytes) -> None:
+    def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
         self._bytes += len(event)
         if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
             self._discard_all_tables()
         if not self._is_over:
-            super()._read(event)
+            super()._handle_event(event)
 
     def _read_statement(self, statement: Statement) -> None:
         # Discard the sampled rows if a statement makes them unreliable. A change that is logged as
         # a statement may affect any table, rows before a ROLLBACK may be void, and the rows of an
         # XA transaction take effect only at a later XA COMMIT.
-        is_blind = statement.effect is Effect.WRITES or statement.has_unknown_tables
+        is_blind = statement.effect is StatementEffect.WRITES or statement.has_unknown_tables
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
             self._discard_all_tables()
-        elif statement.effect > Effect.ADMINISTERS:
+        elif statement.effect > StatementEffect.ADMINISTERS:
             for table in statement.tables:
                 self._discard_table(table)
 
@@ -148,10 +150,10 @@ class BinlogRowSampler(TransactionReader):
         if self.is_later:
             self._hidden.add(table)
         else:
-            for each in list(filter(table.meets, self._earlier)):
+            for each in list(filter(table.may_be_same_table, self._earlier)):
                 del self._earlier[each]
 
-    def _shape(self, table: Table) -> TableStructure | None:
+    def _cached_table_structure(self, table: Table) -> TableStructure | None:
         if table not in self._shapes and len(self._columns) < SAMPLED_TABLES_MAX:
             shape = self._shapes[table] = self._shape_of(table)
             if shape is not None:
@@ -159,12 +161,15 @@ class BinlogRowSampler(TransactionReader):
         return self._shapes.get(table)
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
-        if any(map(table.meets, self._hidden)) or (shape := self._shape(table)) is None:
+        if (
+            any(map(table.may_be_same_table, self._hidden))
+            or (shape := self._cached_table_structure(table)) is None
+        ):
             return
         try:
-            decoder = self._decoders.of(table, table_map)
+            decoder = self._decoders.decoder_for_table_map(table, table_map)
             (rows,) = decoder.decode_all([event])
-        except (InexactError, MalformedEventError):
+        except (NotReproducibleInSqlError, MalformedEventError):
             self._discard_table(table)
             return
         names = [column.name.lower() for column in decoder.columns]
@@ -183,29 +188,35 @@ class BinlogRowSampler(TransactionReader):
                 self._record_sampled_row(shape, new, [], after)
 
     def _record_sampled_row(
-        self, shape: TableStructure, key: Key, before: RowImage, after: RowImage
+        self, shape: TableStructure, key: RowKey, before: RowImage, after: RowImage
     ) -> None:
-        gtid, room = self.gtid, SAMPLED_ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
+        gtid, room = self.gtid, SAMPLED_ROWS_MAX if shape.key_index_name else KEYLESS_ROWS_MAX
         if self.is_later:
             rows = self._later.setdefault(shape.table, {})
             if key not in rows and len(rows) < room:
-                rows[key] = LoggedRow(shape=shape, key=key, image=before, gtid=gtid, is_later=True)
-            if key in rows and len(rows[key].others) < _STATES_PER_ROW_MAX:
-                rows[key].others.append(after)
-                rows[key].changed_by.append(gtid)
+                rows[key] = ExpectedRowState(
+                    table_structure=shape,
+                    key=key,
+                    image=before,
+                    gtid=gtid,
+                    is_from_later_transaction=True,
+                )
+            if key in rows and len(rows[key].other_versions) < _ROW_VERSIONS_KEPT_MAX:
+                rows[key].other_versions.append(after)
+                rows[key].later_change_gtids.append(gtid)
             return
         rows = self._earlier.setdefault(shape.table, {})
         known = rows.pop(key, None)
-        others = [before, *(known.others if known else ())][:_STATES_PER_ROW_MAX]
+        others = [before, *(known.other_versions if known else ())][:_ROW_VERSIONS_KEPT_MAX]
         self._count += 1
-        rows[key] = LoggedRow(
-            shape=shape,
+        rows[key] = ExpectedRowState(
+            table_structure=shape,
             key=key,
             image=after,
             gtid=gtid,
-            is_later=False,
-            order=self._count,
-            others=others,
+            is_from_later_transaction=False,
+            change_sequence_number=self._count,
+            other_versions=others,
         )
         if len(rows) > room:
             del rows[next(iter(rows))]
@@ -217,7 +228,7 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
 
     A suitable column is never changed by an unlogged foreign key cascade, and survives a logical
     dump exactly, unlike FLOAT or JSON. If the table's unique key is unsuitable, all suitable
-    columns serve as the key, and `key_index` is empty.
+    columns serve as the key, and `key_index_name` is empty.
     """
     unsure = {each.name.lower() for each in shape.columns if each.type in INEXACT_DUMP_TYPES}
     unsure |= _columns_set_by_cascades(shape)
@@ -227,33 +238,35 @@ def with_comparable_key(shape: TableStructure) -> TableStructure | None:
         each.name.lower() for each in shape.columns if not (each.is_generated or each.is_hidden)
     )
     key = tuple(name for name in names if name not in unsure)
-    return replace(shape, key=key, key_index="") if key else None
+    return replace(shape, key=key, key_index_name="") if key else None
 
 
-def is_row_state_certain(row: LoggedRow) -> bool:
+def is_row_state_certain(row: ExpectedRowState) -> bool:
     """Tell whether the binlog proves that a sampled row must be present, or must be absent, on the
     restored server.
 
     A cascading delete is not logged, and may have removed the row unnoticed. In a table without a
     unique key only presence can be proved, because a deleted row may have a duplicate.
     """
-    if not (row.shape.key_index or row.image):
+    if not (row.table_structure.key_index_name or row.image):
         return False
-    may_vanish = any(key.on_delete not in {"", "SET NULL"} for key in row.shape.parents)
-    return not may_vanish or bool(row.image) == row.is_later
+    may_vanish = any(
+        key.on_delete not in {"", "SET NULL"} for key in row.table_structure.foreign_keys_to_parents
+    )
+    return not may_vanish or bool(row.image) == row.is_from_later_transaction
 
 
-def lookup_values(row: LoggedRow, image: RowImage) -> RowImage:
+def lookup_values(row: ExpectedRowState, image: RowImage) -> RowImage:
     """Return the column values with which to look up the row image `image` on the restored server.
 
     If the image is empty because the row does not exist, only the key's values are filled in.
     Columns that a foreign key cascade may change are left out.
     """
     key, unlogged = (
-        dict(zip(row.shape.key, row.key, strict=True)),
-        _columns_set_by_cascades(row.shape),
+        dict(zip(row.table_structure.key, row.key, strict=True)),
+        _columns_set_by_cascades(row.table_structure),
     )
-    names = [each.name.lower() for each in row.shape.columns if not each.is_hidden]
+    names = [each.name.lower() for each in row.table_structure.columns if not each.is_hidden]
     values = image or [key.get(name, UNLOGGED_VALUE) for name in names]
     return [
         UNLOGGED_VALUE if name in unlogged else shorten_long_literal(value)
@@ -264,6 +277,8 @@ def lookup_values(row: LoggedRow, image: RowImage) -> RowImage:
 def _columns_set_by_cascades(shape: TableStructure) -> set[str]:
     """Return the columns that foreign key actions, such as SET NULL, may change."""
     setting = (
-        key for key in shape.parents if key.on_update or key.on_delete not in {"", "CASCADE"}
+        key
+        for key in shape.foreign_keys_to_parents
+        if key.on_update or key.on_delete not in {"", "CASCADE"}
     )
     return {name for key in setting for name in key.columns}

@@ -20,16 +20,16 @@ from kingbus.procedures.mistakes.row_files import (
     list_rows_needing_backfill,
     write_rows_to_json_file,
 )
-from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.selection import TransactionSelection
 from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name
-from kingbus.procedures.mistakes.summary import Summary
-from kingbus.procedures.recovery.evidence import some
-from kingbus.procedures.recovery.migrations import Migrations
+from kingbus.procedures.mistakes.summary import SelectionSummary
+from kingbus.procedures.recovery.evidence import format_first_names
+from kingbus.procedures.recovery.migrations import MigrationFindings
 from kingbus.procedures.recovery.samples import SAMPLED_TRANSACTIONS_MAX
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.touched_rows import TouchedRows
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.statements.statement import DELETE, Statement, Table
 from kingbus.texts import escape_and_truncate
@@ -45,10 +45,10 @@ def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[Fou
     asked = GtidSet()
     for _, run in zip(range(_GTID_RANGES_PER_SEARCH_MAX), gtids.runs(), strict=False):
         asked.add(*run)
-    return history.among(asked, limit=SAMPLED_TRANSACTIONS_MAX)[0]
+    return history.find_oldest_in_gtid_set(asked, limit=SAMPLED_TRANSACTIONS_MAX)[0]
 
 
-class MistakeCheck:
+class RecoveredRowsCheck:
     """Checks that the tables of a recovered server show no effects of the unwanted transactions,
     which the recovery skipped or stopped before. `wanted` selects the tables to check.
 
@@ -58,7 +58,7 @@ class MistakeCheck:
     def __init__(
         self,
         history: RelayLogClient,
-        target: Target,
+        target: RestoredServer,
         wanted: Callable[[Table], bool],
         *,
         has_backup: bool,
@@ -89,28 +89,30 @@ class MistakeCheck:
             self._target, found, DdlTimeline(), lambda table: compares_rows and self._wanted(table)
         )
         with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
-            self._history.read(found, touched)
+            self._history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
                 yield from self._warn_of_differing_rows(touched, shape, set(), found[0])
 
-    def of_left_out(
-        self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
+    def check_skipped_transactions(
+        self, gtids: GtidSet, applied: GtidSet, migrations: MigrationFindings
     ) -> Iterator[str]:
         """Yield warnings where the recovered server's data still shows effects of the transactions
         `gtids`, which the recovery skipped.
 
         `applied` are all other transactions up to the recovery's target.
         """
-        history, target, summary = self._history, self._target, Summary()
-        found = history.select(Selection(gtids=gtids), summary, GtidSet())
+        history, target, summary = self._history, self._target, SelectionSummary()
+        found = history.find_selected_transactions(
+            TransactionSelection(gtids=gtids), summary, GtidSet()
+        )
         timeline = read_ddl_timeline(
             history,
             found,
             summary.tables,
             applied,
             ignores_case=target.ignores_case(),
-            known=migrations.earlier,
+            known=migrations.earlier_ddl,
         )
         if timeline.unseen:
             yield (
@@ -120,14 +122,14 @@ class MistakeCheck:
         tables = _TableResolver(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
         with closing(TouchedRows(tables.find_table_and_decoder)) as touched:
-            history.read(found, touched)
+            history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for shape in touched.shapes.values():
                 yield from self._warn_of_differing_rows(touched, shape, present, found[0])
-            if any(each.table in touched.shapes for each in migrations.of_data):
+            if any(each.table in touched.shapes for each in migrations.data_migrations):
                 rows = (
                     list_rows_needing_backfill(
-                        shape, migrations.of_data, touched.former_rows(shape.table)
+                        shape, migrations.data_migrations, touched.former_rows(shape.table)
                     )
                     for shape in touched.shapes.values()
                 )
@@ -140,7 +142,8 @@ class MistakeCheck:
         if children := sorted({str(key.child) for key in touched.repointed}):
             yield (
                 "the recovery skipped transactions, and what is left out changed keys to which "
-                f"{some(children)} refers by a foreign key. Child rows that were written "
+                f"{format_first_names(children)} refers by a "
+                "foreign key. Child rows that were written "
                 "afterwards may now belong to another parent"
             )
         for child in {key.child for key in touched.orphaned if key.on_delete} & present:
@@ -151,10 +154,15 @@ class MistakeCheck:
                     "those transactions deleted there by a cascade"
                 )
         for parent, child in self._find_cascading_parents(touched, present).items():
-            former = timeline.former(parent, timeline.start) or parent
-            names = format_table_patterns(timeline.course(former, timeline.start).names)
+            former = timeline.former_table_name(parent, timeline.start) or parent
+            names = format_table_patterns(
+                timeline.schema_history(former, timeline.start).table_names
+            )
             if hit := next(
-                history.after(found[0], applied, page=1, table=names, kind=DELETE), None
+                history.iter_transactions_after(
+                    found[0], applied, page=1, table=names, kind=DELETE
+                ),
+                None,
             ):
                 yield (
                     f"the later transaction {hit['gtid']} deleted from "
@@ -167,7 +175,8 @@ class MistakeCheck:
         for gtid, statement in touched.removals if self._has_backup else ():
             if gone := _list_emptied_tables(self._target, statement, self._wanted):
                 yield (
-                    f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
+                    f"{format_first_names(gone)} is empty or absent as "
+                    f"if {gtid} had been applied. The backup "
                     "may have been running while that transaction was committed, as with a dump "
                     "that took no snapshot"
                 )
@@ -186,22 +195,25 @@ class MistakeCheck:
         """
         lookup = RowLookup(self._target.query_with_long_timeout, shape)
         keys = [
-            key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
+            key
+            for key in (*shape.foreign_keys_to_parents, *shape.foreign_keys_from_children)
+            if {key.child, key.parent} <= related
         ]
-        results = touched.results(shape.table) if self._has_backup else iter(())
-        are_there = (not any(lookup.differing(rows)) for rows in results)
+        results = touched.iter_written_row_batches(shape.table) if self._has_backup else iter(())
+        are_there = (not any(lookup.find_unrestored_rows(rows)) for rows in results)
         if next(are_there, False) and all(are_there):
             yield (
                 f"on the recovered server, {escape_and_truncate(str(shape.table))} has the rows "
                 "that the mistake wrote, and the binlog does not show whether it had them "
                 "before. The backup may already have contained the unwanted transactions"
             )
-        for rows in touched.batches(shape.table):
+        for rows in touched.iter_changed_row_batches(shape.table):
             self.rows[shape.table] += len(rows)
-            if row := next(lookup.differing(rows), None):
+            if row := next(lookup.find_unrestored_rows(rows), None):
                 yield (
                     f"rows of {escape_and_truncate(str(shape.table))} are not as before the "
-                    f"mistake, such as the row {lookup.name_of(row)}. Either the backup already "
+                    f"mistake, such as the row {lookup.format_row_key(row)}. "
+                    "Either the backup already "
                     "contained the unwanted transactions, or later transactions or their "
                     "cascades have changed or deleted these rows"
                 )
@@ -263,16 +275,16 @@ class _TableResolver:
 
     def __init__(
         self,
-        target: Target,
+        target: RestoredServer,
         found: Sequence[FoundTransaction],
         timeline: DdlTimeline,
         wanted: Callable[[Table], bool],
     ) -> None:
         self._timeline = timeline
         self._wanted = wanted
-        self._shape_of = cache(target.shape)
+        self._shape_of = cache(target.read_table_structure)
         self._present = cache(target.tables)
-        self._columns: dict[Table, Sequence[Definition]] = {}
+        self._columns: dict[Table, Sequence[ColumnDefinition]] = {}
         self._decoders = RowDecoderCache(
             self._columns, timeline, is_mariadb=target.dialect.is_mariadb
         )
@@ -283,21 +295,21 @@ class _TableResolver:
     ) -> tuple[TableStructure, ExactTable] | None:
         """Return the server's definition of a logged table, and a decoder for its rows.
 
-        Return None for a table that is not to be compared. Raises InexactError.
+        Return None for a table that is not to be compared. Raises NotReproducibleInSqlError.
         """
         point = self._timeline.ddl_position_of(self._found[gtid], self._timeline.start)
-        table = self._timeline.present(logged, point)
+        table = self._timeline.current_table_name(logged, point)
         if table is None or not self._wanted(table):
             return None
         if (shape := self._shape_of(table)) is None:
             if table in self._present():
-                raise InexactError(
+                raise NotReproducibleInSqlError(
                     "the binlog does not show all changes of this kind of table, for example of "
                     "a MEMORY table"
                 )
             return None
         self._columns[table] = shape.columns
-        return shape, self._decoders.of(table, table_map, point)
+        return shape, self._decoders.decoder_for_table_map(table, table_map, point)
 
 
 def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
@@ -305,15 +317,15 @@ def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
     the copy made by an online schema change does.
     """
     start = timeline.start
-    if former := timeline.former(table, start):
-        course = timeline.course(former, start)
-        if course.shadows or former == table:
-            return bool(course.shadows)
-    return timeline.tables.name_at(table, start, start) is not None
+    if former := timeline.former_table_name(table, start):
+        course = timeline.schema_history(former, start)
+        if course.shadow_table_names or former == table:
+            return bool(course.shadow_table_names)
+    return timeline.tables.get_table_name_at(table, start, start) is not None
 
 
 def _list_emptied_tables(
-    target: Target, statement: Statement, wanted: Callable[[Table], bool]
+    target: RestoredServer, statement: Statement, wanted: Callable[[Table], bool]
 ) -> list[str]:
     """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
     run.
@@ -321,7 +333,9 @@ def _list_emptied_tables(
     named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
     if statement.verb == "TRUNCATE":
         present.difference_update(
-            target.list_empty_tables([each for each in present if any(map(each.meets, named))])
+            target.list_empty_tables(
+                [each for each in present if any(map(each.may_be_same_table, named))]
+            )
         )
-    gone = [str(table) for table in named if not any(map(table.meets, present))]
-    return [] if "EXISTS" in statement.options and len(gone) < len(named) else gone
+    gone = [str(table) for table in named if not any(map(table.may_be_same_table, present))]
+    return [] if "EXISTS" in statement.modifier_keywords and len(gone) < len(named) else gone

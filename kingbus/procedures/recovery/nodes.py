@@ -14,7 +14,7 @@ NODE_UNREACHABLE_SECONDS_MAX: Final = 15.0
 """How long a server tries to reach a node before it is sent to the next one."""
 
 
-class Nodes:
+class RelayNodeSelector:
     """Selects the relay node from which the restored server replicates. The `addresses` are tried
     in the given order.
     """
@@ -28,7 +28,7 @@ class Nodes:
         self._was_reached = False
 
     @property
-    def present(self) -> Address:
+    def current_address(self) -> Address:
         return self._addresses[self._at]
 
     def switch_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
@@ -44,7 +44,7 @@ class Nodes:
             return ""
         if now - self._reached_at < NODE_UNREACHABLE_SECONDS_MAX:
             return ""
-        why = str(replication.receive_error) or f"{self.present} does not answer"
+        why = str(replication.receive_error) or f"{self.current_address} does not answer"
         self._failed += 1
         if self._failed >= len(self._addresses) and not self._was_reached:
             raise TargetError(

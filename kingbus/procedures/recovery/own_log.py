@@ -13,10 +13,10 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.crc import crc32
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
-from kingbus.rows.row_counts import TableRows
+from kingbus.rows.row_counts import TableRowCounter
 from kingbus.servers.client import Client
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import QUERIES, Statement, Table, statement_of
+from kingbus.statements.statement import QUERY_EVENT_TYPES, Statement, Table, parse_query_event
 
 _GTID_EVENT_TYPES: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
 _NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | {
@@ -47,7 +47,7 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
     return found
 
 
-def leave_tables_alone(
+def changed_no_application_data(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table] = ()
 ) -> bool:
     """Tell whether the binary log proves that these transactions changed no application data.
@@ -60,8 +60,8 @@ def leave_tables_alone(
         for event in server.stream_binlog_events(executed.subtract(gtids)):
             kind = event[EVENT_TYPE_OFFSET]
             left -= kind in _GTID_EVENT_TYPES
-            schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
-            if kind in QUERIES:
+            schemas = [TableRowCounter(event).schema] if kind == EventType.TABLE_MAP else []
+            if kind in QUERY_EVENT_TYPES:
                 statement = _parse_query_event(event)
                 if statement.has_unknown_tables:
                     return False
@@ -90,7 +90,7 @@ def only_emptied_memory_tables(
                 or _is_begin_or_commit(event)
             ):
                 continue
-            if kind not in QUERIES or not _statement_empties_table(
+            if kind not in QUERY_EVENT_TYPES or not _statement_empties_table(
                 _parse_query_event(event), in_memory
             ):
                 return False
@@ -101,7 +101,7 @@ def only_emptied_memory_tables(
 
 
 def _parse_query_event(event: bytes) -> Statement:
-    return statement_of(event[:-CRC_BYTES] if crc32(event) == CRC32_RESIDUE else event)
+    return parse_query_event(event[:-CRC_BYTES] if crc32(event) == CRC32_RESIDUE else event)
 
 
 def _statement_empties_table(statement: Statement, tables: Collection[Table]) -> bool:

@@ -15,10 +15,10 @@ from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.recovery import (
     checks,
 )
-from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.backup import BackupContents
 from kingbus.procedures.recovery.scope import RecoveryScope, determine_recovery_scope
 from kingbus.procedures.recovery.start import check_gtid_gaps_unapplied, find_gtid_gaps
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetStatus
 from kingbus.recovery.left_out import (
     compress_gtid_text,
@@ -39,33 +39,34 @@ relay may have to read a large archived binlog file.
 class RecoveryOptions:
     """The options of `kingbus recover run`.
 
-    `end` has the API's field `before`, `after` or `until`, and `left_out` has the transactions not
-    to apply. `backup` describes the server's contents, if the operator named a backup. `addresses`
-    are where the server reaches the relay, by default the members' listeners. `last_received`
-    accepts that the source may have committed more before the end than the relay received. The
-    server's binary log may be deleted if it has exactly the GTIDs `discarded`.
+    `recovery_target` has the API's field `before`, `after` or `until`, and `skipped_gtids` has the
+    transactions not to apply. `backup` describes the server's contents, if the operator named a
+    backup. `relay_addresses` are where the server reaches the relay, by default the members'
+    listeners. `may_end_at_last_received` accepts that the source may have committed more before the
+    end than the relay received. The server's binary log may be deleted if it has exactly the GTIDs
+    `discardable_gtids`.
     """
 
-    end: BeginRecovery
-    left_out: GtidSet
-    only: Sequence[str] = ()
+    recovery_target: BeginRecovery
+    skipped_gtids: GtidSet
+    table_patterns: Sequence[str] = ()
     """The patterns of the tables to recover. If there are none, all tables are recovered."""
-    backup: BackupState | None = None
-    discarded: GtidSet | None = None
-    accepts_dependent: bool = False
+    backup: BackupContents | None = None
+    discardable_gtids: GtidSet | None = None
+    accepts_dependent_changes: bool = False
     channel: str = ""
-    addresses: Sequence[Address] = ()
-    last_received: bool = False
+    relay_addresses: Sequence[Address] = ()
+    may_end_at_last_received: bool = False
 
 
 class RecoveryPlanner:
     """Requests recovery plans from the relay for one run. All methods block."""
 
-    def __init__(self, api: AdminClient, target: Target, options: RecoveryOptions) -> None:
+    def __init__(self, api: AdminClient, target: RestoredServer, options: RecoveryOptions) -> None:
         self._api = api
         self._target = target
         self._options = options
-        self.only = options.only
+        self.only = options.table_patterns
         """The patterns of `--only`, plus the tables that the run adds because of renames or foreign
         keys.
         """
@@ -77,13 +78,17 @@ class RecoveryPlanner:
         """Whether the unwanted transactions that the server already counts as executed were
         certainly skipped. It is False if they may have been applied.
         """
-        self.left_out = options.left_out
+        self.left_out = options.skipped_gtids
         """All transactions that the recovery skips, including those that earlier recoveries skipped
         on this server.
         """
 
-    def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
-        body: PlanRecovery = {**plan_fields_for_end(self._options.end), "search": False, **fields}
+    def request_plan(self, fields: PlanRecovery) -> RecoveryPlanData:
+        body: PlanRecovery = {
+            **plan_fields_for_end(self._options.recovery_target),
+            "search": False,
+            **fields,
+        }
         # Compress the GTID set, because after an interrupted run the set may have a gap for every
         # skipped transaction of a batch job.
         if backup := body.get("backup_gtids"):
@@ -100,17 +105,17 @@ class RecoveryPlanner:
         Transactions that an earlier, interrupted recovery has skipped on this server are taken into
         account.
         """
-        requested = self._options.left_out
+        requested = self._options.skipped_gtids
         missing = find_missing_gtids(start, requested)
         had = requested.subtract(missing)
-        self.is_left_out = checks.is_left_out(
+        self.is_left_out = checks.were_certainly_skipped(
             {names_of(gtids): self._was_applied(status, gtids) for gtids in split_unless_many(had)}
         )
         body: PlanRecovery = {
             "backup_gtids": format_gtid_set(start),
             "without": encode_gtids_for_request(missing),
         }
-        plan = self.plan(body)
+        plan = self.request_plan(body)
         noted = recorded_skipped_gtids(status, plan)
         if not (self.is_left_out or checks.has_interrupted_recovery(status) or noted.contains(had)):
             checks.check_unwanted_not_in_backup(start, had, GtidSet.parse(plan["end"]))
@@ -128,13 +133,15 @@ class RecoveryPlanner:
         if not self.left_out or not plan["complete"]:
             return plan
         more: PlanRecovery = {"left_out": encode_gtids_for_request(had)} if had else {}
-        return self.plan({**body, **more, "search": True})
+        return self.request_plan({**body, **more, "search": True})
 
-    def scope(self, status: TargetStatus, plan: RecoveryPlanData) -> RecoveryScope | None:
+    def determine_table_scope(
+        self, status: TargetStatus, plan: RecoveryPlanData
+    ) -> RecoveryScope | None:
         return determine_recovery_scope(
             self.only,
             plan,
-            self.plan,
+            self.request_plan,
             left_out=self.left_out,
             target=self._target,
             server_uuid=server_identity_of(status),
@@ -153,7 +160,7 @@ class RecoveryPlanner:
 
 def check_start_gtids(
     api: AdminClient,
-    target: Target,
+    target: RestoredServer,
     status: TargetStatus,
     start: GtidSet,
     channel: str,
@@ -197,11 +204,11 @@ def plan_fields_for_end(end: BeginRecovery) -> PlanRecovery:
     return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
 
 
-def plan_fields_for_backup(backup: BackupState) -> PlanRecovery:
+def plan_fields_for_backup(backup: BackupContents) -> PlanRecovery:
     """Convert a backup's GTID set or position to the fields of a request for a plan."""
     if backup.gtids is not None:
         return {"backup_gtids": str(backup.gtids)}
-    return {"backup_file": backup.file, "backup_position": backup.position}
+    return {"backup_file": backup.binlog_file, "backup_position": backup.position}
 
 
 def server_identity_of(status: TargetStatus) -> str:

@@ -11,12 +11,12 @@ from collections.abc import Collection, Sequence
 from kingbus.api_types import OnlyData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns
-from kingbus.procedures.recovery.evidence import some
+from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import (
     RECOVER_ALL_HINT,
     format_only_option,
-    has,
     is_excluded,
+    is_table_selected,
 )
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.recovery.plan import parse_single_gtid
@@ -24,7 +24,7 @@ from kingbus.statements.statement import Table
 from kingbus.texts import quote_sql_identifier
 
 
-def needed(
+def list_names_to_add_to_filter(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
 ) -> list[str]:
     """List the other names that the tables of `--only` have during the recovery, which must be
@@ -41,7 +41,7 @@ def needed(
     ]
     unknown = set(_unmatched_patterns(patterns, tables or ())).intersection(survey["unseen"])
     for old, new in survey.get("later_names", {}).items():
-        if _pattern_matching_name(patterns, new) in unknown and not has(
+        if _pattern_matching_name(patterns, new) in unknown and not is_table_selected(
             patterns, _parse_table_pattern(old)
         ):
             found.append(old)
@@ -62,7 +62,8 @@ def check_rename_schemas_exist(
     if absent := sorted(name for name in used if name.lower() not in known):
         creates = "; ".join(f"CREATE DATABASE {quote_sql_identifier(name)}" for name in absent)
         raise TargetError(
-            f"a table is renamed from or to the schema {some(absent)}, which the server lacks",
+            "a table is renamed from or to the schema "
+            f"{format_first_names(absent)}, which the server lacks",
             hint="create the missing schemas on the restored server: SET sql_log_bin=0; "
             f"{creates}; and repeat the command. If a schema has its own collation at the "
             "source, add that COLLATE clause",
@@ -76,7 +77,9 @@ def names_given_after_end(survey: OnlyData) -> list[Table]:
     return [_parse_table_pattern(name) for name in survey.get("later_names", {}).values()]
 
 
-def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str) -> None:
+def check_renames_within_filter(
+    patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str
+) -> None:
     """Raise TargetError if the recovery would apply a RENAME TABLE between a name that `--only`
     selects and a name that it does not select.
 
@@ -89,18 +92,20 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
     ]
     if not others:
         return
-    names = patterns.patterns_extended_by([other["table"] for other in others])
+    names = patterns.patterns_with_tables_added([other["table"] for other in others])
     hint = f"use {format_only_option(names)}"
     if old := [other["table"] for other in others if not other["is_created"]]:
-        hint = f"with a backup that has {some(old)}, {hint}"
+        hint = f"with a backup that has {format_first_names(old)}, {hint}"
     raise TargetError(
         f"transaction {others[0]['gtid']} cannot be filtered by --only: it renames one of the "
-        f"tables from or to {some([others[0]['table']])}, which is not recovered",
+        f"tables from or to {format_first_names([others[0]['table']])}, which is not recovered",
         hint=again or (hint if len(names) <= TABLE_PATTERNS_MAX else RECOVER_ALL_HINT),
     )
 
 
-def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
+def select_requested_tables(
+    asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]
+) -> list[Table]:
     """Select those of the recovered `tables` that the operator asked for with `--only`, under any
     name that they have had.
 
@@ -136,7 +141,9 @@ def current_names_at_source(survey: OnlyData, tables: Collection[Table]) -> dict
     }
 
 
-def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> list[str]:
+def list_table_name_warnings(
+    asked: TablePatterns, survey: OnlyData, tables: Collection[Table]
+) -> list[str]:
     """List warnings that the recovered tables may not be the tables that the operator means by
     `--only`, because no table matches or because tables were renamed.
     """
@@ -150,7 +157,7 @@ def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) 
     if taken:
         found.append(
             "The source has renamed tables since the recovery's end, so some names now mean "
-            f"other tables: today's {some(taken)} at that end."
+            f"other tables: today's {format_first_names(taken)} at that end."
         )
     if doubt := survey.get("names_doubt"):
         found.append(
@@ -161,7 +168,7 @@ def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) 
 
 
 def _parse_table_pattern(pattern: str) -> Table:
-    ((schema, name),) = TablePatterns.of([pattern]).names
+    ((schema, name),) = TablePatterns.from_patterns([pattern]).exact_names
     return Table(schema, name or "")
 
 
@@ -171,11 +178,11 @@ def _pattern_matching_name(patterns: TablePatterns, name: str) -> str:
 
 
 def _find_table_by_name(name: str, tables: Collection[Table], survey: OnlyData) -> Table | None:
-    one = TablePatterns.of([name], survey["ignores_case"])
+    one = TablePatterns.from_patterns([name], survey["ignores_case"])
     return next(
         (each for each in tables if one.most_specific_pattern(each.schema, each.name)), None
     )
 
 
 def _unmatched_patterns(patterns: TablePatterns, tables: Collection[Table]) -> tuple[str, ...]:
-    return patterns.unmatched((table.schema, table.name) for table in tables)
+    return patterns.inclusions_without_match((table.schema, table.name) for table in tables)

@@ -14,7 +14,7 @@ from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.history import RelayLogClient
-from kingbus.procedures.progress import Progress
+from kingbus.procedures.progress import ApplyProgress
 from kingbus.procedures.recovery import (
     checks,
     evidence,
@@ -24,7 +24,7 @@ from kingbus.procedures.recovery import (
     steps,
     warnings,
 )
-from kingbus.procedures.recovery.nodes import Nodes
+from kingbus.procedures.recovery.nodes import RelayNodeSelector
 from kingbus.procedures.recovery.planning import (
     PLAN_REQUEST_SECONDS_MAX,
     RecoveryOptions,
@@ -36,8 +36,8 @@ from kingbus.procedures.recovery.planning import (
     server_identity_of,
 )
 from kingbus.procedures.recovery.scope import RecoveryScope
-from kingbus.procedures.recovery.steps import ReplicationStage, Step
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.steps import NextRecoveryStep, ReplicationStage
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
 from kingbus.procedures.recovery.verification import RecoveryVerifier
 from kingbus.recovery.left_out import (
@@ -63,7 +63,7 @@ immediately.
 """
 
 
-class Recovery:
+class PointInTimeRecovery:
     """One run of `kingbus recover run`. All methods block.
 
     `report` receives messages, and `shown` receives the progress.
@@ -72,11 +72,11 @@ class Recovery:
     def __init__(
         self,
         api: AdminClient,
-        target: Target,
+        target: RestoredServer,
         options: RecoveryOptions,
         *,
         report: Callable[[str], None],
-        shown: Callable[[Progress], None],
+        shown: Callable[[ApplyProgress], None],
     ) -> None:
         self._api = api
         self._target = target
@@ -126,9 +126,9 @@ class Recovery:
         Raises KingbusError. Nothing is changed until all checks have passed. If the run is
         interrupted after that, the same command continues where it stopped.
         """
-        self._target.claim()
-        has_tags = any(tag for _, tag, _, _ in self._options.left_out.runs())
-        self._target.require(
+        self._target.acquire_recovery_lock()
+        has_tags = any(tag for _, tag, _, _ in self._options.skipped_gtids.runs())
+        self._target.require_privileges(
             rights.REQUIRED_RECOVERY_PRIVILEGES
             + (rights.SKIP_TAGGED_GTID_PRIVILEGES if has_tags else ())
         )
@@ -140,10 +140,10 @@ class Recovery:
         backup = start = status.executed.subtract(own)
         adopting = list[str]()
         if named is not None:
-            backup_plan = self.planner.plan(plan_fields_for_backup(named))
+            backup_plan = self.planner.request_plan(plan_fields_for_backup(named))
             backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
             checks.check_server_against_sources(status, backup_plan, names_backup=True)
-            checks.check_matches_backup(status, backup, end=end, claimed=named.claimed)
+            checks.check_matches_backup(status, backup, end=end, claimed=named.claimed_gtids)
             self.verification.warn(*warnings.backup_warnings(named, backup_plan))
             adopting = checks.backup_gtid_statements(status, backup)
             if not checks.has_interrupted_recovery(status) and not find_missing_gtids(
@@ -153,7 +153,7 @@ class Recovery:
                     status, named, backup, resets=bool(adopting)
                 )
             start = backup if adopting else start
-        elif self._target.has_only_emptied(own, status):
+        elif self._target.gtids_only_emptied_memory_tables(own, status):
             adopting = checks.reset_gtid_statements(status, start)
         plan = self.planner.request_plan_from_gtids(status, start)
         checks.check_server_against_sources(
@@ -170,14 +170,14 @@ class Recovery:
                 hint="restore a later backup",
             )
         error = checks.uncertain_end_error(plan)
-        if error is not None and not self._options.last_received:
+        if error is not None and not self._options.may_end_at_last_received:
             raise error
-        scope = self.planner.scope(status, plan)
-        if scope is not None and scope.added:
-            self._report(selection.added_tables_message(scope.added))
-            self.planner.only = [*self.planner.only, *scope.added]
+        scope = self.planner.determine_table_scope(status, plan)
+        if scope is not None and scope.added_patterns:
+            self._report(selection.added_tables_message(scope.added_patterns))
+            self.planner.only = [*self.planner.only, *scope.added_patterns]
             plan = self.planner.request_plan_from_gtids(status, start)
-        if not self._options.accepts_dependent:
+        if not self._options.accepts_dependent_changes:
             warnings.check_dependents(plan)
         self.verification.check_migrations(plan, scope)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
@@ -186,18 +186,21 @@ class Recovery:
         self._report_plan_and_warnings(plan)
         self._record_table_filter(status, scope)
         self._record_skipped_gtids(status, plan)
-        self._in_memory = status.in_memory
+        self._in_memory = status.memory_tables
         if self.verification.open_emptied_tables(status, scope, start):
             adopting = checks.reset_gtid_statements(status, start)
-        self._target.perform(adopting)
+        self._target.run_statements(adopting)
         if status.replication is not None:
             self._users.add(status.replication.user)
-        self._settings = steps.changed_settings(self._target.dialect, status.settings)
+        self._settings = steps.compute_recovery_settings(self._target.dialect, status.settings)
         self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
-        for stage in self._stages(plan, start):
+        for stage in self._iter_replication_stages(plan, start):
             self._replicate_to_stage_end(stage, plan)
-            self._target.perform(steps.skip_statements(self._target.dialect, stage))
-            if stage.passed and (replication := self._target.replication()) is not None:
+            self._target.run_statements(steps.skip_statements(self._target.dialect, stage))
+            if (
+                stage.gtids_to_skip_at_end
+                and (replication := self._target.read_replica_status()) is not None
+            ):
                 # Delete the temporary users of finished stages now, because the relay allows only a
                 # few recovery users at a time.
                 self._delete_recovery_users(self._users - {replication.user})
@@ -207,7 +210,7 @@ class Recovery:
         return plan
 
     def _report_plan_and_warnings(self, plan: RecoveryPlanData) -> None:
-        if "until" in self._options.end:
+        if "until" in self._options.recovery_target:
             self._report(
                 "the last transaction up to the time given with --until was committed at "
                 f"{plan['time']}"
@@ -223,17 +226,25 @@ class Recovery:
 
     def _record_recovered_tables(self, scope: RecoveryScope | None) -> None:
         if scope is not None:
-            self.unapplied = scope.unapplied
-            texts = (text for text in self.planner.only if text not in scope.added)
-            asked = TablePatterns.of(texts, scope.patterns.ignore_case)
+            self.unapplied = scope.skipped_definitions
+            texts = (text for text in self.planner.only if text not in scope.added_patterns)
+            asked = TablePatterns.from_patterns(texts, scope.patterns.ignore_case)
             tables = sorted(self._target.tables_and_sequences(), key=str)
             for table in tables:
-                names = self.recovered if selection.has(scope.patterns, table) else self.behind
+                names = (
+                    self.recovered
+                    if selection.is_table_selected(scope.patterns, table)
+                    else self.behind
+                )
                 names.append(str(table))
-            recovered = [table for table in tables if selection.has(scope.patterns, table)]
-            self.wanted = renames.wanted(asked, scope.survey, recovered)
-            self.renamed = renames.current_names_at_source(scope.survey, recovered)
-            self.cautions = renames.cautions(asked, scope.survey, self.wanted)
+            recovered = [
+                table for table in tables if selection.is_table_selected(scope.patterns, table)
+            ]
+            self.wanted = renames.select_requested_tables(asked, scope.filter_effects, recovered)
+            self.renamed = renames.current_names_at_source(scope.filter_effects, recovered)
+            self.cautions = renames.list_table_name_warnings(
+                asked, scope.filter_effects, self.wanted
+            )
 
     def _stop_interrupted_run(self, status: TargetStatus) -> TargetStatus:
         """Stop the replication that an earlier, interrupted recovery left running on the restored
@@ -249,7 +260,7 @@ class Recovery:
                 "the recovered data includes anything that was changed by hand after an earlier "
                 f"run had stopped at this replication error: {error}"
             )
-        plan = self.planner.plan({"backup_gtids": ""})
+        plan = self.planner.request_plan({"backup_gtids": ""})
         # Also allow the transactions that were lost in a change of source, because the server's
         # backup may have contained them.
         end = GtidSet.parse(plan["end"]).union(abandoned_gtids_of_plan(plan))
@@ -260,8 +271,10 @@ class Recovery:
             self.planner.earlier = decode_gtids_from_request(
                 recovery["without"] if recovery is not None else []
             )
-        checks.check_earlier_skipped_gtids(status, self.planner.earlier, self._options.left_out)
-        self._target.perform([self._target.dialect.stop])
+        checks.check_earlier_skipped_gtids(
+            status, self.planner.earlier, self._options.skipped_gtids
+        )
+        self._target.run_statements([self._target.dialect.stop_replica_statement])
         status = self._target.status()
         checks.check_not_past_end(status, end)
         return status
@@ -276,7 +289,7 @@ class Recovery:
                 "server_uuid": server_identity_of(status),
                 "gtid_set": "",
                 "only": list(self.planner.only),
-                "since": format_gtid_set(scope.since),
+                "since": format_gtid_set(scope.filter_start_gtids),
             }
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
@@ -298,7 +311,9 @@ class Recovery:
                 "server becomes the source, later recoveries need the same --without"
             )
 
-    def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[ReplicationStage]:
+    def _iter_replication_stages(
+        self, plan: RecoveryPlanData, start: GtidSet
+    ) -> Iterator[ReplicationStage]:
         """Yield the stretches of replication that lead to the recovery's target. MariaDB may need
         several, because it stops before each transaction to skip.
 
@@ -307,11 +322,11 @@ class Recovery:
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
         if not find_missing_gtids(start, end):
             return
-        without = encode_gtids_for_request(self._options.left_out)
+        without = encode_gtids_for_request(self._options.skipped_gtids)
         # For a few transactions, stop MariaDB before each one to skip it, which works with relay
         # nodes of any version. For many, ask the relay to send them as empty transactions, because
         # each stop takes a second.
-        empties = is_mariadb and has_too_many_to_list(self._options.left_out)
+        empties = is_mariadb and has_too_many_to_list(self._options.skipped_gtids)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
             if find_missing_gtids(start, before):
@@ -325,9 +340,9 @@ class Recovery:
             else:
                 # Create no relay user for this stage, because the transaction to skip is the
                 # server's next, so there is nothing to replicate first.
-                yield ReplicationStage(end=before, passed=passed)
-        left_out = GtidSet() if is_mariadb else self._options.left_out
-        body = {**self._options.end, "without": without}
+                yield ReplicationStage(end=before, gtids_to_skip_at_end=passed)
+        left_out = GtidSet() if is_mariadb else self._options.skipped_gtids
+        body = {**self._options.recovery_target, "without": without}
         if empties:
             body["empties"] = True
         yield self._create_replication_stage(
@@ -363,18 +378,18 @@ class Recovery:
             end=end,
             file=recovery["end"]["file"],
             position=recovery["end"]["position"],
-            left_out=left_out or GtidSet(),
-            passed=passed or GtidSet(),
+            gtids_to_skip=left_out or GtidSet(),
+            gtids_to_skip_at_end=passed or GtidSet(),
             tls=self._tls,
-            is_filtered=bool(self.planner.only),
-            in_memory=self._in_memory,
+            has_table_filter=bool(self.planner.only),
+            memory_tables=self._in_memory,
         )
 
     def _resolve_relay_addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
         """Return the addresses at which the server reaches the relay. Raises TargetError if there
         are none.
         """
-        found = self._options.addresses or [Address.parse(text) for text in listeners]
+        found = self._options.relay_addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise TargetError(
                 "no member listens for replicas, so the restored server cannot replicate from "
@@ -387,19 +402,22 @@ class Recovery:
         """Make the restored server replicate, and wait until it has reached the stage's GTID set.
         Report progress, and switch to another relay node if necessary.
         """
-        nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _StallDetector()
+        nodes, standstill = (
+            RelayNodeSelector(stage.addresses, now=time.monotonic()),
+            _StallDetector(),
+        )
         starts = 0
         while True:
             try:
-                replication, executed = self._target.poll()
+                replication, executed = self._target.poll_replication_progress()
                 step = steps.next_step(stage, replication, executed)
-                if step is Step.REACHED:
+                if step is NextRecoveryStep.REACHED:
                     return
                 if replication is not None and replication.user == stage.user:
                     self._shown(
-                        _compute_progress(plan, replication, executed, self._options.left_out)
+                        _compute_progress(plan, replication, executed, self._options.skipped_gtids)
                     )
-                    if seconds := standstill.seconds(executed):
+                    if seconds := standstill.stalled_seconds_to_report(executed):
                         why = replication.receive_error or replication.state
                         self._report(
                             f"nothing was applied for {seconds} s during the recovery; the "
@@ -407,33 +425,39 @@ class Recovery:
                         )
                     if steps.node_requires_tls(stage, replication):
                         self._tls, stage = True, replace(stage, tls=True)
-                        step = Step.ATTACH
+                        step = NextRecoveryStep.ATTACH
                     elif why := nodes.switch_if_unreachable(replication, now=time.monotonic()):
-                        self._report(f"{why}; trying {nodes.present}")
-                        step = Step.ATTACH
-                starts = 0 if step is Step.WAIT else starts + (step is Step.START)
+                        self._report(f"{why}; trying {nodes.current_address}")
+                        step = NextRecoveryStep.ATTACH
+                starts = (
+                    0
+                    if step is NextRecoveryStep.WAIT
+                    else starts + (step is NextRecoveryStep.START)
+                )
                 if starts > REPLICATION_RESTARTS_MAX:
                     assert replication is not None, "it was started"
                     raise TargetError(f"the server does not replicate: {replication.receive_error}")
-                self._perform_replication_step(step, stage, nodes.present, executed, replication)
+                self._perform_replication_step(
+                    step, stage, nodes.current_address, executed, replication
+                )
             except TargetLostError as error:
                 self._target.wait_for_return(self._report, error)
             time.sleep(PROGRESS_POLL_SECONDS)
 
     def _perform_replication_step(
         self,
-        step: Step,
+        step: NextRecoveryStep,
         stage: ReplicationStage,
         node: Address,
         executed: GtidSet,
         replication: ReplicaStatus | None,
     ) -> None:
         dialect = self._target.dialect
-        if step is Step.START:
-            self._target.perform([dialect.start])
-        elif step is Step.ATTACH:
+        if step is NextRecoveryStep.START:
+            self._target.run_statements([dialect.start])
+        elif step is NextRecoveryStep.ATTACH:
             is_set_up = replication is not None
-            self._target.perform(
+            self._target.run_statements(
                 steps.attach_statements(
                     dialect,
                     stage,
@@ -448,10 +472,10 @@ class Recovery:
         """End the restored server's replication, and raise TargetError unless its GTID set equals
         the recovery's target `end`.
         """
-        if self._target.replication() is not None:
+        if self._target.read_replica_status() is not None:
             own = {name: status.settings[name] for name in self._settings}
-            self._target.perform(steps.detach_statements(self._target.dialect, own))
-        executed = self._target.executed()
+            self._target.run_statements(steps.detach_statements(self._target.dialect, own))
+        executed = self._target.read_executed_gtids()
         if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
             raise TargetError(
                 "after the recovery, the server has the GTID set "
@@ -481,7 +505,7 @@ class _StallDetector:
         self._since = 0.0
         self._after = Backoff(STALL_REPORT_SECONDS, float("inf"))
 
-    def seconds(self, executed: GtidSet) -> int:
+    def stalled_seconds_to_report(self, executed: GtidSet) -> int:
         """Return for how many seconds the server has applied nothing if a report is due, and
         otherwise 0.
         """
@@ -491,17 +515,17 @@ class _StallDetector:
             self._after.reset()
         if now - self._since < self._after.delay:
             return 0
-        self._after.next()
+        self._after.next_delay()
         return round(now - self._since)
 
 
 def _compute_progress(
     plan: RecoveryPlanData, replication: ReplicaStatus, executed: GtidSet, left_out: GtidSet
-) -> Progress:
+) -> ApplyProgress:
     left = find_missing_gtids(executed, GtidSet.parse(plan["end"])).subtract(left_out).count()
-    return Progress(
+    return ApplyProgress(
         transactions=plan["transactions"],
         transactions_applied=max(0, plan["transactions"] - left),
         size=plan["bytes"],
-        size_applied=steps.bytes_applied(plan["files"], *replication.executed_until),
+        applied_bytes=steps.bytes_applied(plan["files"], *replication.executed_until),
     )

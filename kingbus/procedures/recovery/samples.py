@@ -14,21 +14,21 @@ from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.mistakes.log.found import FoundTransaction
-from kingbus.procedures.mistakes.lookups import RowLookup, TouchedRow
+from kingbus.procedures.mistakes.lookups import RowBeforeAndAfter, RowLookup
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.procedures.recovery.logged_rows import (
     BinlogRowSampler,
-    LoggedRow,
+    ExpectedRowState,
     is_row_state_certain,
     lookup_values,
     with_comparable_key,
 )
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.recovery.plan import find_missing_gtids, parse_single_gtid
 from kingbus.rows.exact_rows import RowImage
 from kingbus.search.question import SEARCH_RESULTS_MAX, transactions
 from kingbus.statements.statement import Table
-from kingbus.texts import counted, escape_and_truncate
+from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 SAMPLED_TRANSACTIONS_MAX: Final = 500
 SAMPLED_BINLOG_BYTES_MAX: Final = 1 << 20
@@ -37,24 +37,24 @@ order to sample rows.
 """
 SCANNED_ROWS_MAX: Final = 50_000
 """The largest table, in rows, that is compared even though it has no unique key."""
-_EXAMINED_ROWS_MAX: Final = 50
+_EXAMINED_MISMATCHES_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sample:
+class RowSampleResult:
     """The result of comparing sample rows of a restored server with the binlog: how many rows and
     tables were compared, and how many of those rows differ.
     """
 
-    rows: int = 0
-    tables: int = 0
-    earlier: int = 0
+    compared_row_count: int = 0
+    compared_table_count: int = 0
+    rows_from_executed_gtids: int = 0
     """The number of compared rows that come from transactions which the server counts as
     executed.
     """
     differ: int = 0
-    example: str = ""
-    is_elsewhere: bool = False
+    example_difference: str = ""
+    is_gtid_set_wrong: bool = False
     """Whether the rows show that the server's GTID set is wrong: the server lacks the last change
     in its set, or has a change from a later transaction.
     """
@@ -64,11 +64,17 @@ class Sample:
     """
 
     def __str__(self) -> str:
-        return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
+        return (
+            f"{format_count_with_noun(self.compared_row_count, 'row')} of "
+            f"{format_count_with_noun(self.compared_table_count, 'table')}"
+        )
 
     @property
-    def difference(self) -> str:
-        return f"{self.differ:,} of {self.rows:,} compared rows differ from the log: {self.example}"
+    def difference_summary(self) -> str:
+        return (
+            f"{self.differ:,} of {self.compared_row_count:,} compared rows "
+            f"differ from the log: {self.example_difference}"
+        )
 
 
 def _find_newest_transactions(
@@ -83,36 +89,38 @@ def _find_newest_transactions(
         ends.add(uuid, tag, max(first, last - SAMPLED_TRANSACTIONS_MAX + 1), last)
     if ends.count() >= SEARCH_RESULTS_MAX:
         return [], False
-    found, has_gap = history.among(ends, limit=SEARCH_RESULTS_MAX)
+    found, has_gap = history.find_oldest_in_gtid_set(ends, limit=SEARCH_RESULTS_MAX)
     return found[-SAMPLED_TRANSACTIONS_MAX:], has_gap
 
 
-def _make_row_sampler(target: Target, wanted: Callable[[Table], bool]) -> BinlogRowSampler:
+def _make_row_sampler(target: RestoredServer, wanted: Callable[[Table], bool]) -> BinlogRowSampler:
     """Create a binlog reader that samples row images of the `wanted` tables, for comparison with
     the restored server. Large tables without a unique key are omitted.
     """
 
     def shape_of(table: Table) -> TableStructure | None:
-        found = target.shape(table) if wanted(table) else None
+        found = target.read_table_structure(table) if wanted(table) else None
         shape = None if found is None else with_comparable_key(found)
-        is_cheap = shape and (shape.key_index or target.has_at_most_rows(table, SCANNED_ROWS_MAX))
+        is_cheap = shape and (
+            shape.key_index_name or target.has_at_most_rows(table, SCANNED_ROWS_MAX)
+        )
         return shape if is_cheap else None
 
     return BinlogRowSampler(shape_of, is_mariadb=target.dialect.is_mariadb)
 
 
-def _row_proves_position(target: Target, row: LoggedRow) -> bool:
+def _row_proves_position(target: RestoredServer, row: ExpectedRowState) -> bool:
     """Tell whether a sampled row can show which binlog position the restored server as a whole is
     at.
 
     A row of a non-transactional table cannot: a backup copies MyISAM tables at a different moment
     than the rest, and CLONE does not copy them at all.
     """
-    return row.shape.table not in target.without_transactions
+    return row.table_structure.table not in target.without_transactions
 
 
 def find_provably_unapplied(
-    history: RelayLogClient, target: Target, holes: GtidSet, upto: GtidSet
+    history: RelayLogClient, target: RestoredServer, holes: GtidSet, upto: GtidSet
 ) -> GtidSet:
     """Return the transactions from the gaps (`holes`) in a restored server's GTID set that the
     server has provably not applied.
@@ -123,29 +131,33 @@ def find_provably_unapplied(
     """
     found, has_gap = _find_newest_transactions(history, upto)
     found = list(dropwhile(lambda hit: not holes.contains(parse_single_gtid(hit["gtid"])), found))
-    if has_gap or len(_newest_within_limit(found)) < len(found):
+    if has_gap or len(_newest_within_byte_limit(found)) < len(found):
         return GtidSet()
     logged = _make_row_sampler(target, lambda _: True)
     logged.is_later = True
-    history.read(found, logged)
+    history.stream_transactions(found, logged)
     shown = GtidSet()
-    for row in filter(logged.is_followed, filter(is_row_state_certain, logged)):
-        changes = transactions(",".join(row.changed_by))
-        if row.shape.key_index and _row_proves_position(target, row) and holes.contains(changes):
-            if shown.contains(changes) or _matches_other_position(target, row):
+    for row in filter(logged.are_later_changes_known, filter(is_row_state_certain, logged)):
+        changes = transactions(",".join(row.later_change_gtids))
+        if (
+            row.table_structure.key_index_name
+            and _row_proves_position(target, row)
+            and holes.contains(changes)
+        ):
+            if shown.contains(changes) or _matches_other_row_version(target, row):
                 continue
             if all(_server_has_images(target, [(row, row.image)])):
                 shown.update(changes)
     return shown
 
 
-def compare(
+def compare_sample_with_binlog(
     history: RelayLogClient,
-    target: Target,
+    target: RestoredServer,
     plan: RecoveryPlanData,
     at: GtidSet,
     wanted: Callable[[Table], bool],
-) -> Sample:
+) -> RowSampleResult:
     """Check a restored server against its GTID set `at`, by comparing sample rows of the `wanted`
     tables with the row events just before and after that position. Nothing is changed.
     """
@@ -153,11 +165,11 @@ def compare(
     for left_out in plan.get("left_out_at", {}).values():
         logged.unsure.update(iter_gtid_strings(GtidSet.parse(left_out)))
     end = GtidSet.parse(plan["end"])
-    received = history.received().subtract(GtidSet.parse(plan.get("given_up", "")))
+    received = history.fetch_received_gtids().subtract(GtidSet.parse(plan.get("given_up", "")))
     ahead = find_missing_gtids(at, received)
     earlier, has_gap = _find_newest_transactions(history, received.subtract(ahead))
-    history.read([] if has_gap else _newest_within_limit(earlier), logged)
-    later, has_gap = history.among(ahead, limit=SAMPLED_TRANSACTIONS_MAX)
+    history.stream_transactions([] if has_gap else _newest_within_byte_limit(earlier), logged)
+    later, has_gap = history.find_oldest_in_gtid_set(ahead, limit=SAMPLED_TRANSACTIONS_MAX)
     # If the stored binlog has a gap, use only the transactions up to the recovery's target, because
     # a complete plan has no gap before its target.
     if has_gap:
@@ -165,11 +177,11 @@ def compare(
             hit for hit in later if not find_missing_gtids(end, parse_single_gtid(hit["gtid"]))
         ]
     logged.is_later, logged.unsure = True, set()
-    history.read(_oldest_within_limit(later), logged)
+    history.stream_transactions(_oldest_within_byte_limit(later), logged)
     return _evaluate_sample(target, logged, end, later)
 
 
-def _newest_within_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTransaction]:
+def _newest_within_byte_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTransaction]:
     size = 0
     for at in reversed(range(len(found))):
         size += found[at]["size"]
@@ -178,7 +190,7 @@ def _newest_within_limit(found: Sequence[FoundTransaction]) -> Sequence[FoundTra
     return found
 
 
-def _oldest_within_limit(found: Sequence[FoundTransaction]) -> list[FoundTransaction]:
+def _oldest_within_byte_limit(found: Sequence[FoundTransaction]) -> list[FoundTransaction]:
     """Return the oldest of the transactions `found` that fit into `SAMPLED_BINLOG_BYTES_MAX` bytes,
     cutting the last one short if necessary. That is enough to sample rows from.
     """
@@ -192,67 +204,96 @@ def _oldest_within_limit(found: Sequence[FoundTransaction]) -> list[FoundTransac
 
 
 def _evaluate_sample(
-    target: Target, logged: BinlogRowSampler, end: GtidSet, later: Sequence[FoundTransaction]
-) -> Sample:
+    target: RestoredServer,
+    logged: BinlogRowSampler,
+    end: GtidSet,
+    later: Sequence[FoundTransaction],
+) -> RowSampleResult:
     rows = list(filter(is_row_state_certain, logged))
     answers = _server_has_images(target, [(row, row.image) for row in rows])
     wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
-    keyed = (row for row in logged if row.shape.key_index and _row_proves_position(target, row))
-    newest = max((row for row in keyed if row.order), key=lambda row: row.order, default=None)
+    keyed = (
+        row
+        for row in logged
+        if row.table_structure.key_index_name and _row_proves_position(target, row)
+    )
+    newest = max(
+        (row for row in keyed if row.change_sequence_number),
+        key=lambda row: row.change_sequence_number,
+        default=None,
+    )
     telling = [
         row
         for row in wrong
         if _row_proves_position(target, row)
         and (
             row is newest
-            or (row.is_later and not find_missing_gtids(end, parse_single_gtid(row.gtid)))
+            or (
+                row.is_from_later_transaction
+                and not find_missing_gtids(end, parse_single_gtid(row.gtid))
+            )
         )
     ]
     moved = next(
-        (row for row in telling[-_EXAMINED_ROWS_MAX:] if _matches_other_position(target, row)), None
+        (
+            row
+            for row in telling[-_EXAMINED_MISMATCHES_MAX:]
+            if _matches_other_row_version(target, row)
+        ),
+        None,
     )
-    unapplied = {row.gtid for row in rows if row.is_later and row.shape.key_index}
-    return Sample(
+    unapplied = {
+        row.gtid
+        for row in rows
+        if row.is_from_later_transaction and row.table_structure.key_index_name
+    }
+    return RowSampleResult(
         first_unapplied=None
         if wrong
         else next((it for it in later if it["gtid"] in unapplied), None),
-        rows=len({(row.shape.table, row.key) for row in rows}),
-        tables=len({row.shape.table for row in rows}),
-        earlier=sum(not row.is_later for row in rows),
-        differ=len({(row.shape.table, row.key) for row in wrong}),
-        example=_describe_difference(moved or wrong[0], is_moved=moved is not None)
+        compared_row_count=len({(row.table_structure.table, row.key) for row in rows}),
+        compared_table_count=len({row.table_structure.table for row in rows}),
+        rows_from_executed_gtids=sum(not row.is_from_later_transaction for row in rows),
+        differ=len({(row.table_structure.table, row.key) for row in wrong}),
+        example_difference=_describe_difference(moved or wrong[0], is_moved=moved is not None)
         if wrong
         else "",
-        is_elsewhere=moved is not None,
+        is_gtid_set_wrong=moved is not None,
     )
 
 
 def _server_has_images(
-    target: Target, images: Sequence[tuple[LoggedRow, RowImage]]
+    target: RestoredServer, images: Sequence[tuple[ExpectedRowState, RowImage]]
 ) -> Iterator[bool]:
     """Yield for each pair of a sampled row and a row image whether the restored server has that row
     with exactly those values. An empty image matches if the row does not exist on the server.
     """
-    for shape, group in groupby(images, lambda each: each[0].shape):
+    for shape, group in groupby(images, lambda each: each[0].table_structure):
         lookup = RowLookup(
-            target.query_with_long_timeout, shape if shape.key_index else replace(shape, key=())
+            target.query_with_long_timeout,
+            shape if shape.key_index_name else replace(shape, key=()),
         )
-        rows = [(TouchedRow(lookup_values(row, image), [], 1), bool(image)) for row, image in group]
-        missing = {id(row) for row in lookup.differing(row for row, _ in rows)}
+        rows = [
+            (RowBeforeAndAfter(lookup_values(row, image), [], 1), bool(image))
+            for row, image in group
+        ]
+        missing = {id(row) for row in lookup.find_unrestored_rows(row for row, _ in rows)}
         yield from (exists != (id(row) in missing) for row, exists in rows)
 
 
-def _matches_other_position(target: Target, row: LoggedRow) -> bool:
-    return any(_server_has_images(target, [(row, image) for image in row.others]))
+def _matches_other_row_version(target: RestoredServer, row: ExpectedRowState) -> bool:
+    return any(_server_has_images(target, [(row, image) for image in row.other_versions]))
 
 
-def _describe_difference(row: LoggedRow, *, is_moved: bool) -> str:
+def _describe_difference(row: ExpectedRowState, *, is_moved: bool) -> str:
     if is_moved:
-        how = "already has the change of" if row.is_later else "lacks the change of"
+        how = (
+            "already has the change of" if row.is_from_later_transaction else "lacks the change of"
+        )
         how = f"{how} {row.gtid}"
     else:
-        how = f"is not as {row.gtid} {'found' if row.is_later else 'left'} it"
+        how = f"is not as {row.gtid} {'found' if row.is_from_later_transaction else 'left'} it"
     return (
         f"the row {escape_and_truncate(', '.join(row.key), 100)} of "
-        f"{escape_and_truncate(str(row.shape.table))} {how}"
+        f"{escape_and_truncate(str(row.table_structure.table))} {how}"
     )

@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, selection
 from kingbus.procedures.recovery.checks import locally_written_gtids
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import format_gtid_set
 from kingbus.texts import quote_shell_word
@@ -18,18 +18,18 @@ from kingbus.texts import quote_shell_word
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryScope:
-    """The table filter of a partial recovery (`--only`). After the GTID set `since`, the restored
-    server receives only the changes to tables that match `patterns`.
+    """The table filter of a partial recovery (`--only`). After the GTID set `filter_start_gtids`,
+    the restored server receives only the changes to tables that match `patterns`.
     """
 
     patterns: TablePatterns
-    since: GtidSet
-    survey: OnlyData
-    added: Sequence[str] = ()
+    filter_start_gtids: GtidSet
+    filter_effects: OnlyData
+    added_patterns: Sequence[str] = ()
     """The table patterns that were added to the operator's `--only` list, because renames or
     foreign keys require those tables.
     """
-    unapplied: Sequence[str] = ()
+    skipped_definitions: Sequence[str] = ()
     """The views, stored programs and foreign keys whose DDL the table filter (`--only`) skips."""
     warnings: list[str] = field(default_factory=list)
 
@@ -40,7 +40,7 @@ def determine_recovery_scope(
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
     *,
     left_out: GtidSet,
-    target: Target | None,
+    target: RestoredServer | None,
     server_uuid: str,
     channel: str,
     leaving_out: str = selection.ADD_WITHOUT_HINT,
@@ -71,7 +71,7 @@ def determine_recovery_scope(
         if since == start and plan.get("only")
         else surveyed()
     )
-    patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
+    patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
     tables = target.tables_and_sequences() if target is not None else None
     keys = target.foreign_keys() if target is not None else []
     # Run some checks of the table list only in the first run of a recovery. After an interrupted
@@ -83,28 +83,28 @@ def determine_recovery_scope(
         is_first
         and may_add
         and (
-            new := renames.needed(patterns, survey, tables)
-            or selection.needed(patterns, keys, tables or ())
+            new := renames.list_names_to_add_to_filter(patterns, survey, tables)
+            or selection.list_related_table_patterns(patterns, keys, tables or ())
             or selection.find_future_parent_tables(patterns, survey, tables or ())
         )
     ):
         added = [*added, *new]
         survey = surveyed()
-        patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
+        patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
     if target is not None and tables is not None:
         if is_first:
             later = renames.names_given_after_end(survey) if may_add else []
             selection.check_patterns(patterns, survey, tables, later)
-            renames.check_rename_schemas_exist(added, survey, target.schemas())
+            renames.check_rename_schemas_exist(added, survey, target.read_schema_collations())
         selection.check_crossing_foreign_keys(
-            patterns, keys, selection.needed(patterns, keys, tables)
+            patterns, keys, selection.list_related_table_patterns(patterns, keys, tables)
         )
     again = "" if is_first else selection.restore_again_hint(reseeded)
-    renames.check(patterns, survey, left_out, again=again)
+    renames.check_renames_within_filter(patterns, survey, left_out, again=again)
     selection.check_all_filterable(survey, start, left_out, only=only, leaving_out=leaving_out)
-    warnings = list(selection.warnings(survey, start, left_out))
+    warnings = list(selection.list_skipped_change_warnings(survey, start, left_out))
     if survey.get("checksum_tables"):
-        triggered = target.indirect() if target is not None else set()
+        triggered = target.list_views_and_trigger_tables() if target is not None else set()
         warnings += selection.check_checksum_tables(survey, tables or (), triggered)
     if survey.get("other_names") is None:
         warnings.append(
@@ -120,10 +120,10 @@ def determine_recovery_scope(
         )
     return RecoveryScope(
         patterns=patterns,
-        since=since,
-        survey=survey,
-        added=added,
-        unapplied=list(survey["definitions"]),
+        filter_start_gtids=since,
+        filter_effects=survey,
+        added_patterns=added,
+        skipped_definitions=list(survey["definitions"]),
         warnings=warnings,
     )
 
@@ -132,7 +132,7 @@ def check_scope_for_manual_attach(
     only: Sequence[str],
     plan_with: Callable[[PlanRecovery], RecoveryPlanData],
     *,
-    target: Target,
+    target: RestoredServer,
     status: TargetStatus,
     server_uuid: str,
     channel: str,
@@ -143,7 +143,7 @@ def check_scope_for_manual_attach(
     No backup is named, because the server will request whatever its own GTID set lacks.
     """
     start = status.executed.subtract(locally_written_gtids(status))
-    if status.tables and not start:
+    if status.user_table_count and not start:
         raise TargetError(
             "the server has tables, but no GTID set for their content, so the relay cannot tell "
             "where to start",

@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.refusals import parse_filter_refusal, reword_for_option
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns, exact_table_pattern
 from kingbus.procedures.mistakes.shapes import quote_table_name
-from kingbus.procedures.recovery.evidence import NAMES_IN_MESSAGE_MAX, some
+from kingbus.procedures.recovery.evidence import NAMES_IN_MESSAGE_MAX, format_first_names
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.recovery.plan import SKIPPED_INDIVIDUALLY_MAX, find_missing_gtids, parse_single_gtid
 from kingbus.servers.foreign_keys import HIDDEN_FOREIGN_KEY_RULE, ForeignKey
@@ -72,7 +72,8 @@ def patterns_added_earlier(
 
 def added_tables_message(added: Sequence[str]) -> str:
     return (
-        f"renames or foreign keys tie the tables of --only to {some(added)}, so these are "
+        "renames or foreign keys tie the tables of --only to "
+        f"{format_first_names(added)}, so these are "
         "recovered too"
     )
 
@@ -149,12 +150,15 @@ def check_all_filterable(
     otherwise = RECOVER_ALL_HINT
     if parents := sorted(survey.get("parents", ())):
         wider = (
-            TablePatterns.of(only, survey["ignores_case"]).patterns_extended_by(parents)
+            TablePatterns.from_patterns(only, survey["ignores_case"]).patterns_with_tables_added(
+                parents
+            )
             if only
             else parents
         )
         otherwise = (
-            f"restore a backup that has {some(parents)}, and use {format_only_option(wider)}"
+            f"restore a backup that has {format_first_names(parents)}, "
+            f"and use {format_only_option(wider)}"
         )
     raise _unfilterable_error(
         first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
@@ -221,17 +225,20 @@ def check_patterns(
         # that the wrong case is in an exclusion.
         if error and patterns.most_specific_pattern(table.schema, table.name):
             raise TargetError(reword_for_option("--only", error))
-    absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
+    absent = patterns.inclusions_without_match(
+        (table.schema, table.name) for table in (*tables, *later)
+    )
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
         raise TargetError(
-            f"--only {some(unknown)} matches no table on the server, and none is created before "
+            f"--only {format_first_names(unknown)} matches no table "
+            "on the server, and none is created before "
             "the end",
             hint="check the spelling, and that the backup was restored; the server has "
-            f"{some(sorted(map(str, tables))) or 'no tables'}",
+            f"{format_first_names(sorted(map(str, tables))) or 'no tables'}",
         )
 
 
-def needed(
+def list_related_table_patterns(
     patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[Table]
 ) -> list[str]:
     """Return patterns for the tables that must be recovered together with the tables of `--only`,
@@ -264,11 +271,11 @@ def find_future_parent_tables(
     """
     names, found = [(table.schema, table.name) for table in tables], []
     for text, is_created in sorted(survey.get("parents", {}).items()):
-        parent = TablePatterns.of([text], patterns.ignore_case)
+        parent = TablePatterns.from_patterns([text], patterns.ignore_case)
         if is_excluded(patterns, text):
             continue
         has_schema = any(parent.may_match_in_database(schema) for schema, _ in names)
-        if not parent.unmatched(names) or (is_created and has_schema):
+        if not parent.inclusions_without_match(names) or (is_created and has_schema):
             found.append(text)
     return found if len(found) + len(patterns.texts) <= TABLE_PATTERNS_MAX else []
 
@@ -277,8 +284,8 @@ def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Tabl
     """Return the tables outside the `--only` patterns that can be reached from the selected tables.
     Each pair in `steps` is a foreign key link from one table to another.
     """
-    outward = [(here, there) for here, there in steps if not has(patterns, there)]
-    found = {there for here, there in outward if has(patterns, here)}
+    outward = [(here, there) for here, there in steps if not is_table_selected(patterns, there)]
+    found = {there for here, there in outward if is_table_selected(patterns, here)}
     while more := {there for here, there in outward if here in found} - found:
         found |= more
     return found
@@ -289,21 +296,28 @@ def check_crossing_foreign_keys(
 ) -> None:
     """Raise TargetError if a foreign key connects a listed table with an unlisted table.
 
-    `more` is the result of `needed`, which the hint suggests adding.
+    `more` is the result of `list_related_table_patterns`, which the hint suggests adding.
     """
-    crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
-    if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
+    crossing = [
+        key
+        for key in keys
+        if is_table_selected(patterns, key.child) != is_table_selected(patterns, key.parent)
+    ]
+    if blind := [
+        key for key in crossing if key.may_change_rows and is_table_selected(patterns, key.child)
+    ]:
         if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN_FOREIGN_KEY_RULE]:
             raise TargetError(
                 "this MySQL account lacks the privileges to see whether the foreign keys of "
-                f"{some(hidden)} cascade",
+                f"{format_first_names(hidden)} cascade",
                 hint="use a MySQL account with all privileges on the restored server",
             )
         parents = sorted({exact_table_pattern(key.parent.schema, key.parent.name) for key in blind})
-        everything = patterns.patterns_extended_by(sorted({*parents, *more}))
+        everything = patterns.patterns_with_tables_added(sorted({*parents, *more}))
         raise TargetError(
-            f"changes of {some(parents)} cascade to "
-            f"{some(sorted({str(key.child) for key in blind}))}, which cannot be recovered alone, "
+            f"changes of {format_first_names(parents)} cascade to "
+            f"{format_first_names(sorted({str(key.child) for key in blind}))}, "
+            "which cannot be recovered alone, "
             "because the binlog does not have the rows that a cascade changes",
             hint="restore a backup that has both the parent and the child tables, and use "
             f"{format_only_option(everything)}",
@@ -316,7 +330,7 @@ def check_crossing_foreign_keys(
         )
         hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
         if adds := "; ".join(
-            _add_foreign_key_sql(key) for key in crossing if has(patterns, key.child)
+            _add_foreign_key_sql(key) for key in crossing if is_table_selected(patterns, key.child)
         ):
             hint += (
                 ". Before you copy the tables back, or the source loses the keys too: "
@@ -325,7 +339,7 @@ def check_crossing_foreign_keys(
         raise TargetError(
             "these foreign keys would be checked against tables that are not recovered, because "
             "--only selects only one side: "
-            f"{some([f'{key.child} to {key.parent}' for key in crossing])}",
+            f"{format_first_names([f'{key.child} to {key.parent}' for key in crossing])}",
             hint=hint,
         )
 
@@ -335,7 +349,8 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
     rows.
     """
     own, other = (
-        ", ".join(map(quote_sql_identifier, names)) for names in (key.columns, key.referenced)
+        ", ".join(map(quote_sql_identifier, names))
+        for names in (key.columns, key.referenced_columns)
     )
     return (
         f"ALTER TABLE {quote_table_name(key.child)} ADD "
@@ -344,7 +359,9 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
     )
 
 
-def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
+def list_skipped_change_warnings(
+    survey: OnlyData, start: GtidSet, left_out: GtidSet
+) -> Iterator[str]:
     """Yield warnings about the DDL and transactions that a recovery with `--only` skips, and that
     may make the recovered tables differ from the source's.
     """
@@ -355,7 +372,8 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
             else ""
         )
         yield (
-            f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
+            "--only leaves out the statements that create, change "
+            f"or drop {format_first_names(changed)}{rest}"
         )
     skipped = [
         transaction
@@ -365,7 +383,8 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
     ]
     for reason, gtids in _group_gtids_by_reason(skipped).items():
         yield (
-            f"{some(gtids)} could not be filtered and is left out, including any changes that it "
+            f"{format_first_names(gtids)} could not be filtered and "
+            "is left out, including any changes that it "
             f"made to the recovered tables: {reword_for_option('--only', reason)}"
         )
 
@@ -395,9 +414,10 @@ def check_checksum_tables(
 def warn_of_unused_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
     """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
     names = [(table.schema, table.name) for table in tables]
-    if unmatched := patterns.unmatched_exclusions(names):
+    if unmatched := patterns.exclusions_without_match(names):
         yield (
-            f"--only {some(unmatched)} excludes no table that the server has: check the spelling, "
+            f"--only {format_first_names(unmatched)} excludes no "
+            "table that the server has: check the spelling, "
             "unless the backup lacks that table"
         )
 
@@ -406,10 +426,10 @@ def is_excluded(patterns: TablePatterns, name: str) -> bool:
     """Tell whether the patterns of `--only` explicitly exclude a table, so that adding the table's
     name would have no effect.
     """
-    ((schema, table),) = TablePatterns.of([name]).names
+    ((schema, table),) = TablePatterns.from_patterns([name]).exact_names
     return patterns.is_blocked_by_exclusion(schema, table or "")
 
 
-def has(patterns: TablePatterns, table: Table) -> bool:
+def is_table_selected(patterns: TablePatterns, table: Table) -> bool:
     """Tell whether the patterns select this table for recovery."""
     return patterns.matches(table.schema, table.name)

@@ -12,8 +12,8 @@ from kingbus.binlog.mariadb_gtid import MYSQL
 from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.recovery.checks import has_current_gtid_table, reset_gtid_statements
 from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX
-from kingbus.procedures.recovery.samples import Sample, find_provably_unapplied
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.samples import RowSampleResult, find_provably_unapplied
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import (
     find_missing_gtids,
@@ -46,7 +46,7 @@ def find_gtid_gaps(
         ends = GtidSet()
         for (uuid, tag), last in lasts[at : at + _UUIDS_PER_SEARCH]:
             ends.add(uuid, tag, last, last)
-        found, _ = history.among(ends, limit=_UUIDS_PER_SEARCH)
+        found, _ = history.find_oldest_in_gtid_set(ends, limit=_UUIDS_PER_SEARCH)
         if found and not upto.contains(parse_single_gtid(found[-1]["gtid"])):
             newest = found[-1]["gtid"]
             upto = GtidSet.parse(plan_after(newest)["end"])
@@ -54,7 +54,7 @@ def find_gtid_gaps(
 
 
 def check_gtid_gaps_unapplied(
-    target: Target,
+    target: RestoredServer,
     status: TargetStatus,
     start: GtidSet,
     history: RelayLogClient,
@@ -97,14 +97,14 @@ def check_gtid_gaps_unapplied(
 
 
 def check_sample_matches_gtids(
-    sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet
+    sample: RowSampleResult, status: TargetStatus, start: GtidSet, backup: GtidSet
 ) -> None:
     """Raise TargetError if the rows sampled from the restored server belong to another binlog
     position than its GTID set `start`.
 
     `backup` is the GTID set of the named backup, or `start` if no backup was named.
     """
-    if not sample.is_elsewhere:
+    if not sample.is_gtid_set_wrong:
         return
     hint = (
         "name the backup that it holds: --backup PATH or --backup-gtids SET. If that is this one, "
@@ -117,6 +117,7 @@ def check_sample_matches_gtids(
         )
     raise TargetError(
         "the server's rows are not those of its GTID set "
-        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. {sample.difference}",
+        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. "
+        f"{sample.difference_summary}",
         hint=hint,
     )

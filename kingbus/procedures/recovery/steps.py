@@ -38,7 +38,7 @@ _MESSAGE_DETAIL_CHARS_MAX: Final = 500
 _ROW_NOT_FOUND_ERROR_CODE: Final = 1032
 
 
-class Step(Enum):
+class NextRecoveryStep(Enum):
     ATTACH = auto()
     START = auto()
     WAIT = auto()
@@ -50,9 +50,10 @@ class ReplicationStage:
     """One stage of a point-in-time recovery, in which the restored server replicates up to the GTID
     set `end`. The server logs in as `user`, to whom no kingbus node sends any later transaction.
 
-    MySQL skips the GTIDs `left_out` on the way, and MariaDB skips the GTIDs `passed` at the end.
-    `file` and `position` are the binlog position of the end. `tls` says whether the nodes require
-    TLS. A stage needs no user if the server has already reached the stage's end.
+    MySQL skips the GTIDs `gtids_to_skip` on the way, and MariaDB skips the GTIDs
+    `gtids_to_skip_at_end` at the end. `file` and `position` are the binlog position of the end.
+    `tls` says whether the nodes require TLS. A stage needs no user if the server has already
+    reached the stage's end.
     """
 
     user: str = ""
@@ -61,11 +62,11 @@ class ReplicationStage:
     end: GtidSet
     file: str = ""
     position: int = 0
-    left_out: GtidSet = field(default_factory=GtidSet)
-    passed: GtidSet = field(default_factory=GtidSet)
+    gtids_to_skip: GtidSet = field(default_factory=GtidSet)
+    gtids_to_skip_at_end: GtidSet = field(default_factory=GtidSet)
     tls: bool = False
-    is_filtered: bool = False
-    in_memory: Sequence[Table] = ()
+    has_table_filter: bool = False
+    memory_tables: Sequence[Table] = ()
     """The restored server's MEMORY tables, which a physical backup leaves empty, so that replicated
     changes to them may fail.
     """
@@ -73,14 +74,14 @@ class ReplicationStage:
 
 def next_step(
     stage: ReplicationStage, replication: ReplicaStatus | None, executed: GtidSet
-) -> Step:
+) -> NextRecoveryStep:
     """Decide whether the restored server must be attached to the relay, be started, be waited for,
     or has reached its target.
 
     `executed` must have been read after `replication`. Raises TargetError if the server cannot
     continue.
     """
-    if extra := find_missing_gtids(stage.end.union(stage.passed), executed):
+    if extra := find_missing_gtids(stage.end.union(stage.gtids_to_skip_at_end), executed):
         raise TargetError(
             "the restored server has transactions that are not before the end point of the "
             f"recovery: {_abbreviate_gtid_set(extra)}",
@@ -89,24 +90,24 @@ def next_step(
         )
     missing = find_missing_gtids(executed, stage.end)
     if not missing:
-        return Step.REACHED
+        return NextRecoveryStep.REACHED
     if (
         replication is None
         or replication.user != stage.user
-        or find_missing_gtids(executed, stage.left_out)
+        or find_missing_gtids(executed, stage.gtids_to_skip)
     ):
-        return Step.ATTACH
+        return NextRecoveryStep.ATTACH
     _check_replica_can_continue(stage, replication, missing)
     runs = replication.applies and replication.receives != "No"
-    return Step.WAIT if runs else Step.START
+    return NextRecoveryStep.WAIT if runs else NextRecoveryStep.START
 
 
 def _check_replica_can_continue(
     stage: ReplicationStage, replication: ReplicaStatus, missing: GtidSet
 ) -> None:
-    check_replication_errors(replication, is_filtered=stage.is_filtered)
+    check_replication_errors(replication, is_filtered=stage.has_table_filter)
     error = replication.apply_error
-    for table in stage.in_memory if error.number == _ROW_NOT_FOUND_ERROR_CODE else ():
+    for table in stage.memory_tables if error.number == _ROW_NOT_FOUND_ERROR_CODE else ():
         if f" on table {table};" in error.text:
             alter = f"ALTER TABLE {quote_table_name(table)} ENGINE"
             install = "INSTALL PLUGIN IF NOT EXISTS blackhole SONAME 'ha_blackhole'; "
@@ -151,14 +152,18 @@ def node_requires_tls(stage: ReplicationStage, replication: ReplicaStatus) -> bo
     return not stage.tls and replication.lacks_tls
 
 
-def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
+def compute_recovery_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
     """Return the server variables that must change during a recovery (more parallel replication
     workers, a shorter network timeout), with their new values. `own` has the restored server's
     current values.
     """
     needed = {
-        dialect.workers: max(REPLICA_WORKERS_MIN, own[dialect.workers]),
-        dialect.net_timeout: min(REPLICA_NET_TIMEOUT_SECONDS_MAX, own[dialect.net_timeout]),
+        dialect.parallel_workers_variable: max(
+            REPLICA_WORKERS_MIN, own[dialect.parallel_workers_variable]
+        ),
+        dialect.net_timeout_variable: min(
+            REPLICA_NET_TIMEOUT_SECONDS_MAX, own[dialect.net_timeout_variable]
+        ),
     }
     return {name: value for name, value in needed.items() if value != own[name]}
 
@@ -178,11 +183,13 @@ def attach_statements(
     """
     # Stop and reset any earlier replication first, because parallel workers may have left gaps,
     # which prevent a change of the source.
-    statements = [dialect.stop, dialect.reset] if is_set_up else []
+    statements = (
+        [dialect.stop_replica_statement, dialect.reset_replica_statement] if is_set_up else []
+    )
     statements += _set_global_statements(settings)
     if dialect.is_mariadb:
         statements.append(f"SET GLOBAL gtid_slave_pos={quoted(format_gtid_set(executed))}")
-    elif left_out := find_missing_gtids(executed, stage.left_out):
+    elif left_out := find_missing_gtids(executed, stage.gtids_to_skip):
         # Configure replication without a password until the unwanted GTIDs have been skipped. A
         # server that restarts now starts replicating by itself, and the failing login keeps it from
         # receiving those transactions. A repeated command finds this configuration, and continues.
@@ -197,13 +204,21 @@ def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
     """Return the SQL statements that advance a MariaDB server's gtid_slave_pos past an unwanted
     transaction, once the server has replicated up to that transaction.
     """
-    past = format_gtid_set(stage.end.union(stage.passed))
-    return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
+    past = format_gtid_set(stage.end.union(stage.gtids_to_skip_at_end))
+    return (
+        [dialect.stop_replica_statement, f"SET GLOBAL gtid_slave_pos={quoted(past)}"]
+        if stage.gtids_to_skip_at_end
+        else []
+    )
 
 
 def detach_statements(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
     """Return the statements that end replication and restore the server's own settings."""
-    return [dialect.stop, dialect.detach, *_set_global_statements(settings)]
+    return [
+        dialect.stop_replica_statement,
+        dialect.reset_replica_all_statement,
+        *_set_global_statements(settings),
+    ]
 
 
 def _set_global_statements(settings: Mapping[str, int]) -> list[str]:

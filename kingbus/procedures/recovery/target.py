@@ -8,19 +8,19 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure, quote_table_name
 from kingbus.procedures.recovery import rights
 from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.recovery.own_log import (
-    leave_tables_alone,
+    changed_no_application_data,
     only_emptied_memory_tables,
     was_applied,
 )
 from kingbus.procedures.recovery.target_status import TargetError, TargetLostError, TargetStatus
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client, Row
@@ -68,7 +68,7 @@ _USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM_SCHEMAS_S
 _T = TypeVar("_T")
 
 
-class Target:
+class RestoredServer:
     """The server that is being recovered. All methods block, and only one thread may call them."""
 
     def __init__(
@@ -91,10 +91,10 @@ class Target:
         )
         self._read_seconds = STATEMENT_SECONDS_MAX
         self._is_claimed = False
-        self._catalogue: Catalogue | None = None
+        self._catalogue: SchemaReader | None = None
         self.without_transactions: set[Table] = set()
         """The restored server's MyISAM and Aria tables, which have no transactions. The set is
-        filled when the first table definition is read (`shape`).
+        filled when the first table definition is read (`read_table_structure`).
         """
         self.user = user
         self.dialect = Dialect(flavor=MYSQL, version=(0,))
@@ -105,7 +105,7 @@ class Target:
     def close(self) -> None:
         self._client.close()
 
-    def claim(self) -> None:
+    def acquire_recovery_lock(self) -> None:
         """Take a named lock on the restored server, which keeps other recoveries away until this
         connection ends. Raise TargetError if another recovery holds the lock.
         """
@@ -118,14 +118,14 @@ class Target:
             )
         self._is_claimed = True
 
-    def poll(self) -> tuple[ReplicaStatus | None, GtidSet]:
+    def poll_replication_progress(self) -> tuple[ReplicaStatus | None, GtidSet]:
         """Read the server's replica status, and then its executed GTID set.
 
         Raises TargetLostError if the server does not answer within POLL_SECONDS_MAX.
         """
         self._read_seconds = POLL_SECONDS_MAX
         try:
-            return self.replication(), self.executed()
+            return self.read_replica_status(), self.read_executed_gtids()
         finally:
             self._read_seconds = STATEMENT_SECONDS_MAX
 
@@ -137,27 +137,29 @@ class Target:
             return None
         return was_applied(self._client, gtid, executed)
 
-    def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
+    def gtids_changed_no_user_data(self, gtids: GtidSet, executed: GtidSet) -> bool:
         """Tell whether the server's binary log proves that these GTIDs changed no application
         data.
         """
         if not gtids or self.dialect.is_mariadb:
             return not gtids
-        return leave_tables_alone(
+        return changed_no_application_data(
             self._client, gtids, executed, self._list_tables_by_engine("'MEMORY'")
         )
 
-    def has_only_emptied(self, gtids: GtidSet, status: TargetStatus) -> bool:
+    def gtids_only_emptied_memory_tables(self, gtids: GtidSet, status: TargetStatus) -> bool:
         """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY
         tables.
         """
-        if not (gtids and status.in_memory) or self.dialect.is_mariadb:
+        if not (gtids and status.memory_tables) or self.dialect.is_mariadb:
             return False
-        return only_emptied_memory_tables(self._client, gtids, status.executed, status.in_memory)
+        return only_emptied_memory_tables(
+            self._client, gtids, status.executed, status.memory_tables
+        )
 
-    def require(self, needs: PrivilegeNeeds) -> None:
+    def require_privileges(self, needs: PrivilegeNeeds) -> None:
         """Raise TargetError if the user lacks a privilege."""
-        _with_target_errors(lambda: self._client.require(needs, error=TargetError))
+        _with_target_errors(lambda: self._client.require_privileges(needs, error=TargetError))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
         """Reconnect after the server was lost, and report the reason if the first attempt fails.
@@ -168,7 +170,7 @@ class Target:
         is_reported = False
         while True:
             try:
-                self.ask("SELECT 1")
+                self.run_statement("SELECT 1")
             except TargetLostError:
                 if time.monotonic() > give_up_at:
                     raise
@@ -179,7 +181,7 @@ class Target:
             else:
                 return
 
-    def ask(self, statement: str) -> list[Row]:
+    def run_statement(self, statement: str) -> list[Row]:
         """Run a statement, and return its rows as dictionaries. Raises TargetError and
         TargetLostError.
         """
@@ -191,10 +193,10 @@ class Target:
         """
         return _with_target_errors(lambda: self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX))
 
-    def perform(self, statements: Iterable[str]) -> None:
+    def run_statements(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
         for statement in statements:
-            self.ask(statement)
+            self.run_statement(statement)
 
     def _try_recovery_lock(self) -> int:
         """Take the recovery lock and return 0, or return the ID of the connection that holds the
@@ -202,7 +204,7 @@ class Target:
         """
         while True:
             got = f"GET_LOCK('{RECOVERY_LOCK_NAME}', {LOCK_WAIT_SECONDS_MAX})"
-            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{RECOVERY_LOCK_NAME}')")[
+            held, owner = self.run_statement(f"SELECT {got}, IS_USED_LOCK('{RECOVERY_LOCK_NAME}')")[
                 0
             ].values()
             if held == 1 or owner:
@@ -213,13 +215,13 @@ class Target:
             self.close()
             raise TargetLostError(f"{self.address} has not closed the previous connection yet")
 
-    def _value(self, expression: str, unknown: str = "") -> str:
+    def _select_value(self, expression: str, unknown: str = "") -> str:
         """Return the value of an SQL expression as text, or `unknown` if the server does not
         support it.
         """
         try:
-            rows = self.ask(f"SELECT {expression} AS value")
-        except _RefusedError as error:
+            rows = self.run_statement(f"SELECT {expression} AS value")
+        except _StatementRefusedError as error:
             if error.is_unsupported:
                 return unknown
             raise
@@ -231,68 +233,71 @@ class Target:
         statement.
         """
         try:
-            return self.ask(statement)
-        except _RefusedError as error:
+            return self.run_statement(statement)
+        except _StatementRefusedError as error:
             if error.is_unsupported:
                 return []
             raise
 
     def _is_variable_on(self, variable: str) -> bool:
-        return self._value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
+        return self._select_value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
     def status(self) -> TargetStatus:
         """Read everything that determines whether the server can be recovered."""
-        self.require(rights.INSPECTION_PRIVILEGES)
-        version = self._value("VERSION()")
-        self.dialect = Dialect.of_server(version)
+        self.require_privileges(rights.INSPECTION_PRIVILEGES)
+        version = self._select_value("VERSION()")
+        self.dialect = Dialect.from_version_string(version)
         flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
         return TargetStatus(
             flavor=flavor,
             version=version,
-            server_id=int(self._value("@@GLOBAL.server_id", "0") or 0),
-            server_uuid=self._value("@@GLOBAL.server_uuid").lower(),
-            has_gtids=is_mariadb or self._value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
+            server_id=int(self._select_value("@@GLOBAL.server_id", "0") or 0),
+            server_uuid=self._select_value("@@GLOBAL.server_uuid").lower(),
+            has_gtids=is_mariadb or self._select_value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
             has_binlog=self._is_variable_on("log_bin"),
             super_read_only=self._is_variable_on("super_read_only"),
-            executed=self.executed(),
+            executed=self.read_executed_gtids(),
             purged=self._purged_gtids(),
-            tables=self._count(f"information_schema.{_USER_TABLES_SQL}"),
+            user_table_count=self._count_rows_from(f"information_schema.{_USER_TABLES_SQL}"),
             readers=[
                 f"{row['User']}@{row['Host']}"
-                for row in self.ask("SHOW PROCESSLIST")
+                for row in self.run_statement("SHOW PROCESSLIST")
                 if str(row["Command"]).startswith("Binlog Dump")
             ],
-            group=self._group(),
+            group=self._detect_cluster_type(),
             events=self._is_variable_on("event_scheduler")
-            and self._count("information_schema.events WHERE status = 'ENABLED'"),
+            and self._count_rows_from("information_schema.events WHERE status = 'ENABLED'"),
             settings={
-                name: int(self._value(f"@@GLOBAL.{name}", "0"))
-                for name in (self.dialect.workers, self.dialect.net_timeout)
+                name: int(self._select_value(f"@@GLOBAL.{name}", "0"))
+                for name in (
+                    self.dialect.parallel_workers_variable,
+                    self.dialect.net_timeout_variable,
+                )
             },
             filters=self._list_replication_filters(),
             passes_over=self._error_skipping_settings(),
-            replication=self.replication(),
-            in_memory=self._list_tables_by_engine("'MEMORY'"),
-            uncloned=self._list_tables_by_engine("'MyISAM', 'CSV', 'ARCHIVE'"),
+            replication=self.read_replica_status(),
+            memory_tables=self._list_tables_by_engine("'MEMORY'"),
+            tables_clone_leaves_empty=self._list_tables_by_engine("'MyISAM', 'CSV', 'ARCHIVE'"),
             is_clone=self._is_clone(),
         )
 
     def ignores_case(self) -> bool:
-        return self._value("@@lower_case_table_names") != "0"
+        return self._select_value("@@lower_case_table_names") != "0"
 
     def tables(self) -> set[Table]:
         """List the restored server's user tables. Views, sequences and the tables of system schemas
         are excluded.
         """
-        return self._tables("'VIEW', 'SEQUENCE'")
+        return self._list_tables_except_types("'VIEW', 'SEQUENCE'")
 
     def tables_and_sequences(self) -> set[Table]:
         """List the server's tables and sequences, which are the objects that a table filter can
         name.
         """
-        return self._tables("'VIEW'")
+        return self._list_tables_except_types("'VIEW'")
 
-    def _tables(self, without: str) -> set[Table]:
+    def _list_tables_except_types(self, without: str) -> set[Table]:
         return self._query_table_names(f"{_USER_TABLES_SQL} AND table_type NOT IN ({without})")
 
     def _list_tables_by_engine(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
@@ -310,11 +315,11 @@ class Target:
 
     def _query_table_names(self, rows: str) -> set[Table]:
         query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
-        return {Table(row["s"], row["t"]) for row in self.ask(query)}
+        return {Table(row["s"], row["t"]) for row in self.run_statement(query)}
 
-    def schemas(self) -> dict[str, str]:
+    def read_schema_collations(self) -> dict[str, str]:
         """Map each of the server's schemas to its default collation."""
-        rows = self.ask(
+        rows = self.run_statement(
             "SELECT schema_name AS s, default_collation_name AS c FROM information_schema.schemata"
         )
         return {str(row["s"]): str(row["c"]) for row in rows}
@@ -324,7 +329,7 @@ class Target:
 
         Only the clone plugin records that, and only if it replaced the data of a running server.
         """
-        has_plugin = self._count("information_schema.plugins WHERE plugin_name = 'clone'")
+        has_plugin = self._count_rows_from("information_schema.plugins WHERE plugin_name = 'clone'")
         return bool(
             has_plugin and self._query_if_supported("SELECT 1 FROM performance_schema.clone_status")
         )
@@ -336,9 +341,13 @@ class Target:
         empties the table.
         """
         query = "SELECT 1 FROM {} LIMIT 1"
-        return [table for table in tables if not self.ask(query.format(quote_table_name(table)))]
+        return [
+            table
+            for table in tables
+            if not self.run_statement(query.format(quote_table_name(table)))
+        ]
 
-    def shape(self, table: Table) -> TableStructure | None:
+    def read_table_structure(self, table: Table) -> TableStructure | None:
         """Read a table's definition.
 
         Return None unless the table is an ordinary table whose changes are all logged under its own
@@ -350,9 +359,9 @@ class Target:
         def look() -> TableStructure | None:
             client = self._client
             if self._catalogue is None:
-                client.perform((*SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL))
+                client.execute_statements((*SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL))
                 is_mariadb = self.dialect.is_mariadb
-                self._catalogue = Catalogue(client.rows, client.grants(), is_mariadb=is_mariadb)
+                self._catalogue = SchemaReader(client.rows, client.grants(), is_mariadb=is_mariadb)
                 engines = (
                     "'Aria'" if self._list_tables_by_engine("'MRG_MyISAM'") else "'Aria', 'MyISAM'"
                 )
@@ -361,28 +370,29 @@ class Target:
                 )
             if table in self.without_transactions:
                 return self._catalogue.read_table_structure(table)
-            return self._catalogue.shape(table)
+            return self._catalogue.read_undoable_table(table)
 
         try:
             return _with_target_errors(look)
-        except (RefusedError, InexactError):
+        except (UndoRefusedError, NotReproducibleInSqlError):
             return None
 
     def clear_definition_cache(self) -> None:
         self._catalogue = None
 
     def definition(self, table: Table) -> str:
-        """Return a table's CREATE TABLE statement from SHOW CREATE TABLE. Call `shape` first,
-        because that method sets the session's SQL mode and other settings that affect the output.
+        """Return a table's CREATE TABLE statement from SHOW CREATE TABLE. Call
+        `read_table_structure` first, because that method sets the session's SQL mode and other
+        settings that affect the output.
         """
         return _decode_if_bytes(
-            self.ask(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"]
+            self.run_statement(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"]
         )
 
     def has_at_most_rows(self, table: Table, rows: int) -> bool:
         """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
         first_rows = f"SELECT 1 FROM {quote_table_name(table)} LIMIT {rows + 1}"  # noqa: S608
-        return self._count(f"({first_rows}) AS t") <= rows
+        return self._count_rows_from(f"({first_rows}) AS t") <= rows
 
     def count_rows(self, table: Table) -> int:
         """Count a table's rows, which takes as long as a scan of one of its indexes."""
@@ -392,15 +402,15 @@ class Target:
     def count_programs(self, kind: str) -> int:
         """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
-        return self._count(
+        return self._count_rows_from(
             f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
         )
 
     def foreign_keys(self) -> list[ForeignKey]:
         """List the foreign keys of all tables."""
         return parse_foreign_keys(
-            map(dict.values, self.ask(FOREIGN_KEY_COLUMNS_QUERY)),
-            map(dict.values, self.ask(FOREIGN_KEY_RULES_QUERY)),
+            map(dict.values, self.run_statement(FOREIGN_KEY_COLUMNS_QUERY)),
+            map(dict.values, self.run_statement(FOREIGN_KEY_RULES_QUERY)),
         )
 
     def list_value_setting_keys(self) -> list[tuple[str, Table, Table]]:
@@ -417,7 +427,7 @@ class Target:
             if sets
         ]
 
-    def indirect(self) -> set[Table]:
+    def list_views_and_trigger_tables(self) -> set[Table]:
         """List the views and the tables with triggers, through which a statement can change other
         tables.
         """
@@ -426,7 +436,7 @@ class Target:
             " FROM information_schema.triggers"
         )
 
-    def prepared(self) -> list[str]:
+    def list_prepared_xa_ids(self) -> list[str]:
         """List the IDs of the prepared XA transactions, in the form that XA COMMIT takes."""
         if self.dialect.is_mariadb:
             return [
@@ -447,7 +457,7 @@ class Target:
         status.
         """
         if self.dialect.is_mariadb:
-            rows = self.ask("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
+            rows = self.run_statement("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
             return [
                 f"{row['Variable_name']}={row['Value']}"
                 for row in rows
@@ -465,19 +475,19 @@ class Target:
     def _error_skipping_settings(self) -> list[str]:
         """List the settings that make replication continue after an error, each as `name=value`."""
         # The prefix is `replica` or `slave`, depending on the version.
-        word, _, _ = self.dialect.workers.partition("_")
+        word, _, _ = self.dialect.parallel_workers_variable.partition("_")
         names = (f"{word}_skip_errors", f"{word}_exec_mode")
-        values = {name: self._value(f"@@GLOBAL.{name}") for name in names}
+        values = {name: self._select_value(f"@@GLOBAL.{name}") for name in names}
         return [
             f"{name}={value}"
             for name, value in values.items()
             if value.upper() not in _STOP_ON_ERROR_VALUES
         ]
 
-    def _count(self, rows: str) -> int:
-        return int(self._value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
+    def _count_rows_from(self, rows: str) -> int:
+        return int(self._select_value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
 
-    def _group(self) -> str:
+    def _detect_cluster_type(self) -> str:
         members = self._query_if_supported(
             "SELECT member_state AS state FROM performance_schema.replication_group_members"
             " WHERE member_state IN ('ONLINE', 'RECOVERING')"
@@ -486,35 +496,39 @@ class Target:
             return "Group Replication"
         status = {
             str(row["Variable_name"]): str(row["Value"])
-            for row in self.ask("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
+            for row in self.run_statement("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
         }
         size = status.get("wsrep_cluster_size", "0")
         is_member = self._is_variable_on("wsrep_on") and size.isdigit() and int(size) > 0
         return "a Galera cluster" if is_member else ""
 
-    def executed(self) -> GtidSet:
+    def read_executed_gtids(self) -> GtidSet:
         """Read `gtid_executed`, or for MariaDB the later of the applied and the logged position.
 
         A copy of a MariaDB source has only the logged position.
         """
         if not self.dialect.is_mariadb:
-            return GtidSet.parse(self._value("@@GLOBAL.gtid_executed"))
-        found = Position.parse(",".join(self._read_mariadb_positions()))
+            return GtidSet.parse(self._select_value("@@GLOBAL.gtid_executed"))
+        found = MariadbGtidPosition.parse(",".join(self._read_mariadb_positions()))
         return GtidSet.parse(str(found))
 
     def _read_mariadb_positions(self) -> tuple[str, str]:
         """Read MariaDB's applied position and its logged position."""
-        return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
+        return self._select_value("@@GLOBAL.gtid_slave_pos"), self._select_value(
+            "@@GLOBAL.gtid_binlog_pos"
+        )
 
     def _purged_gtids(self) -> GtidSet:
         """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
         if not self.dialect.is_mariadb:
-            return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
-        applied, logged = (Position.parse(text).last for text in self._read_mariadb_positions())
+            return GtidSet.parse(self._select_value("@@GLOBAL.gtid_purged"))
+        applied, logged = (
+            MariadbGtidPosition.parse(text).last for text in self._read_mariadb_positions()
+        )
         rest = {domain: end for domain, end in applied.items() if domain not in logged}
-        return GtidSet.parse(str(Position(rest)))
+        return GtidSet.parse(str(MariadbGtidPosition(rest)))
 
-    def replication(self) -> ReplicaStatus | None:
+    def read_replica_status(self) -> ReplicaStatus | None:
         """Read the server's replica status, or return None if it is not set up as a replica."""
         channels = _with_target_errors(
             lambda: self._client.replica_status(seconds=self._read_seconds)
@@ -525,7 +539,7 @@ class Target:
         return min(channels, key=lambda channel: not channel.name, default=None)
 
 
-class _RefusedError(TargetError):
+class _StatementRefusedError(TargetError):
     def __init__(self, error: ServerRefusedError) -> None:
         super().__init__(str(error))
         self.is_unsupported = error.is_unsupported
@@ -537,7 +551,7 @@ def _with_target_errors(run: Callable[[], _T]) -> _T:
     except ServerLostError as error:
         raise TargetLostError(str(error)) from error
     except ServerRefusedError as error:
-        raise _RefusedError(error) from error
+        raise _StatementRefusedError(error) from error
 
 
 def _decode_if_bytes(value: str | bytes) -> str:

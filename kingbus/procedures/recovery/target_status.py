@@ -24,9 +24,9 @@ class TargetStatus:
     """The state of a server before its recovery.
 
     `executed` is the server's GTID set, and `purged` is the part that its binary logs lack (for
-    MariaDB, the domains that they lack). `tables` counts its non-system tables. `readers` lists the
-    clients that read its binary log, `group` names the cluster of which it is a member, and
-    `events` counts the enabled events that its scheduler runs. `settings` has the values of the
+    MariaDB, the domains that they lack). `user_table_count` counts its non-system tables. `readers`
+    lists the clients that read its binary log, `group` names the cluster of which it is a member,
+    and `events` counts the enabled events that its scheduler runs. `settings` has the values of the
     variables that a recovery changes. `filters` lists its replication filters, and `passes_over`
     the settings that make replication ignore errors.
     """
@@ -40,7 +40,7 @@ class TargetStatus:
     super_read_only: bool = False
     executed: GtidSet
     purged: GtidSet = field(default_factory=GtidSet)
-    tables: int = 0
+    user_table_count: int = 0
     readers: Sequence[str] = ()
     group: str = ""
     events: int = 0
@@ -48,9 +48,9 @@ class TargetStatus:
     filters: Sequence[str] = ()
     passes_over: Sequence[str] = ()
     replication: ReplicaStatus | None = None
-    in_memory: Sequence[Table] = ()
+    memory_tables: Sequence[Table] = ()
     """The server's MEMORY tables, which are empty after every restart."""
-    uncloned: Sequence[Table] = ()
+    tables_clone_leaves_empty: Sequence[Table] = ()
     """The server's MyISAM, CSV and ARCHIVE tables, whose rows CLONE does not copy."""
     is_clone: bool = False
     """Whether the server reports that CLONE created it. A clone into a directory does not report

@@ -11,12 +11,16 @@ from typing import Final
 from kingbus.procedures.mistakes.comparison import shorten_long_literal
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.lookups import TouchedRow, column_indexes, lookup_column_indexes
+from kingbus.procedures.mistakes.lookups import (
+    RowBeforeAndAfter,
+    column_indexes,
+    lookup_column_indexes,
+)
 from kingbus.procedures.mistakes.shapes import TableStructure
-from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import UNLOGGED_VALUE, ExactTable, RowImage, Rows
+from kingbus.rows.errors import NotReproducibleInSqlError
+from kingbus.rows.exact_rows import UNLOGGED_VALUE, EventRowImages, ExactTable, RowImage
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.parser import Effect
+from kingbus.statements.parser import StatementEffect
 from kingbus.statements.statement import DELETE, Statement, Table
 
 _LOOKUP_BATCH_CHARS: Final = 150_000
@@ -36,13 +40,17 @@ server and a row decoder, or None if the table is to be ignored.
 """
 
 
-def _former_row_reveals_mistake(row: TouchedRow) -> bool:
+def _old_values_prove_not_applied(row: RowBeforeAndAfter) -> bool:
     """Return whether this row can show that a server has applied an unwanted transaction. That is
     the case if the transaction deleted the row, created its key, or changed a value whose earlier
     content was logged.
     """
-    pairs = zip(row.former, row.left, strict=False)
-    return row.copies > 0 or not row.former or any(was and now and was != now for was, now in pairs)
+    pairs = zip(row.before_image, row.after_image, strict=False)
+    return (
+        row.expected_count > 0
+        or not row.before_image
+        or any(was and now and was != now for was, now in pairs)
+    )
 
 
 class TouchedRows(TransactionReader):
@@ -91,7 +99,7 @@ class TouchedRows(TransactionReader):
         """
         names = [column.name for column in self.shapes[table].columns]
         rows = self._rows(table, "former <> '[]' AND copies >= 0")
-        return (dict(zip(names, row.former, strict=False)) for row in rows)
+        return (dict(zip(names, row.before_image, strict=False)) for row in rows)
 
     def only_deleted_keyless_rows(self, table: Table) -> bool:
         """Return whether `table` has no key and the unwanted transactions only deleted rows from
@@ -102,40 +110,50 @@ class TouchedRows(TransactionReader):
         """
         return not self.shapes[table].key and not any(self._rows(table, "copies <= 0"))
 
-    def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
+    def iter_changed_row_batches(self, table: Table) -> Iterator[list[RowBeforeAndAfter]]:
         """Return the rows that the unwanted transactions changed in `table`, in batches that each
         fit into one lookup query. Rows that those transactions first inserted and then deleted are
         omitted.
         """
         rows = self._rows(table, "copies > 0 OR last <> '[]'")
         return self._split_into_batches(
-            table, (it._replace(copies=1) if it.former and it.left else it for it in rows)
+            table,
+            (
+                it._replace(expected_count=1) if it.before_image and it.after_image else it
+                for it in rows
+            ),
         )
 
-    def results(self, table: Table) -> Iterator[list[TouchedRow]]:
+    def iter_written_row_batches(self, table: Table) -> Iterator[list[RowBeforeAndAfter]]:
         """Yield batches of the rows that the first unwanted transaction wrote to a table. A server
         that has all of these rows may have applied that transaction.
 
         The values to look up are in each row's `former` image. Nothing is yielded if the former
-        rows (`batches`) can already reveal the transaction. They cannot for an INSERT into a table
-        without a key, or for an UPDATE that did not log the former values.
+        rows (`iter_changed_row_batches`) can already reveal the transaction. They cannot for an
+        INSERT into a table without a key, or for an UPDATE that did not log the former values.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
-        if not any(map(_former_row_reveals_mistake, self._rows(table, changed))):
+        if not any(map(_old_values_prove_not_applied, self._rows(table, changed))):
             rows = self._rows(table, changed)
             yield from self._split_into_batches(
-                table, (TouchedRow(it.left or it.former, [], -it.copies or 1) for it in rows)
+                table,
+                (
+                    RowBeforeAndAfter(
+                        it.after_image or it.before_image, [], -it.expected_count or 1
+                    )
+                    for it in rows
+                ),
             )
 
-    def _rows(self, table: Table, condition: str) -> Iterator[TouchedRow]:
+    def _rows(self, table: Table, condition: str) -> Iterator[RowBeforeAndAfter]:
         query = f"SELECT former, last, copies FROM touched WHERE name = ? AND ({condition})"  # noqa: S608
         for former, left, copies in self._file.execute(query, (repr(table),)):
-            yield TouchedRow(json.loads(former), json.loads(left), copies)
+            yield RowBeforeAndAfter(json.loads(former), json.loads(left), copies)
 
     def _split_into_batches(
-        self, table: Table, rows: Iterator[TouchedRow]
-    ) -> Iterator[list[TouchedRow]]:
-        batch, size = list[TouchedRow](), 0
+        self, table: Table, rows: Iterator[RowBeforeAndAfter]
+    ) -> Iterator[list[RowBeforeAndAfter]]:
+        batch, size = list[RowBeforeAndAfter](), 0
         limit = (
             _LOOKUP_BATCH_CHARS
             if lookup_column_indexes(self.shapes[table])
@@ -143,7 +161,7 @@ class TouchedRows(TransactionReader):
         )
         for row in rows:
             batch.append(row)
-            size += len(repr(row.former + row.left)) + _ROW_OVERHEAD_CHARS
+            size += len(repr(row.before_image + row.after_image)) + _ROW_OVERHEAD_CHARS
             if size > limit:
                 yield batch
                 batch, size = [], 0
@@ -151,12 +169,15 @@ class TouchedRows(TransactionReader):
             yield batch
 
     def _read_statement(self, statement: Statement) -> None:
-        if statement.effect is Effect.WRITES or statement.has_unknown_tables:
+        if statement.effect is StatementEffect.WRITES or statement.has_unknown_tables:
             self._why_blind = f"{self.gtid} was logged as a statement"
             for table in statement.tables:
                 self.unread.setdefault(table, self._why_blind)
-        elif statement.effect > Effect.ADMINISTERS and "TEMPORARY" not in statement.options:
-            is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "DATABASE"}
+        elif (
+            statement.effect > StatementEffect.ADMINISTERS
+            and "TEMPORARY" not in statement.modifier_keywords
+        ):
+            is_drop = statement.verb == "DROP" and statement.object_kind in {"TABLE", "DATABASE"}
             removes = is_drop or statement.verb == "TRUNCATE"
             if removes and self._altered.isdisjoint(statement.tables):
                 self.removals.append((self.gtid, statement))
@@ -167,16 +188,16 @@ class TouchedRows(TransactionReader):
         # row events may already include that write. The table's original rows are then unknown.
         if self._why_blind:
             self.unread.setdefault(table, self._why_blind)
-        if table in self.unread or any(map(table.meets, self._altered)):
+        if table in self.unread or any(map(table.may_be_same_table, self._altered)):
             return
         try:
             if found := self._decoder_of(self.gtid, table, table_map):
                 shape, decoder = found
-                self._keep(shape, *decoder.decode_all([event]))
-        except InexactError as error:
+                self._store_row_changes(shape, *decoder.decode_all([event]))
+        except NotReproducibleInSqlError as error:
             self.unread[table] = str(error)
 
-    def _keep(self, shape: TableStructure, rows: Rows) -> None:
+    def _store_row_changes(self, shape: TableStructure, rows: EventRowImages) -> None:
         self.shapes[shape.table] = shape
         pairs = list(row_changes_of_event(rows))
         self._record_cascading_keys(shape, rows.kind, pairs)
@@ -188,14 +209,20 @@ class TouchedRows(TransactionReader):
             "INSERT INTO touched VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name, key)"
             " DO UPDATE SET last = excluded.last, copies = copies + excluded.copies",
             (
-                (*origin, "\t".join(key), json.dumps(row.former), json.dumps(row.left), row.copies)
-                for key, row in self._steps(shape, pairs)
+                (
+                    *origin,
+                    "\t".join(key),
+                    json.dumps(row.before_image),
+                    json.dumps(row.after_image),
+                    row.expected_count,
+                )
+                for key, row in self._iter_changes_by_key(shape, pairs)
             ),
         )
 
-    def _steps(
+    def _iter_changes_by_key(
         self, shape: TableStructure, pairs: list[tuple[RowImage, RowImage]]
-    ) -> Iterator[tuple[list[str], TouchedRow]]:
+    ) -> Iterator[tuple[list[str], RowBeforeAndAfter]]:
         """Convert the (before, after) row images of one event into pairs of a key value and the
         change of the row with that key. In a table without a usable key, all values of a row serve
         as its key, and `copies` counts identical rows.
@@ -204,7 +231,7 @@ class TouchedRows(TransactionReader):
         # Find the columns whose original values are unknown, because a foreign key cascade from an
         # earlier unwanted change may already have changed or deleted these rows without logging
         # that.
-        for key in shape.parents:
+        for key in shape.foreign_keys_to_parents:
             on_delete = key.on_delete if key in self.orphaned else ""
             may_be_freed |= on_delete not in {"", "SET NULL"}
             if on_delete not in {"", "CASCADE"} or (key.on_update and key in self.repointed):
@@ -225,7 +252,7 @@ class TouchedRows(TransactionReader):
                 was and was != now and not shorten_long_literal(was)
                 for was, now in zip(*pair, strict=False)
             ):
-                raise InexactError(
+                raise NotReproducibleInSqlError(
                     "the transaction changed a JSON document that is too large to be compared in "
                     "a query"
                 )
@@ -233,23 +260,26 @@ class TouchedRows(TransactionReader):
             if not places or UNLOGGED_VALUE in old or UNLOGGED_VALUE in new:
                 for image, copies in ((before, 1), (after, -1)):
                     if image:
-                        yield image, TouchedRow(image, [], copies)
+                        yield image, RowBeforeAndAfter(image, [], copies)
             elif old == new:
-                yield old, TouchedRow(before, after, 0)
+                yield old, RowBeforeAndAfter(before, after, 0)
             else:
                 if old:
-                    yield old, TouchedRow(before, [], 1)
+                    yield old, RowBeforeAndAfter(before, [], 1)
                 if new:
-                    yield new, TouchedRow([], [] if may_be_freed else after, -1)
+                    yield new, RowBeforeAndAfter([], [] if may_be_freed else after, -1)
 
     def _record_cascading_keys(
         self, shape: TableStructure, kind: str, pairs: list[tuple[RowImage, RowImage]]
     ) -> None:
-        for key in shape.children:
-            places = column_indexes(shape, key.referenced)
+        for key in shape.foreign_keys_from_children:
+            places = column_indexes(shape, key.referenced_columns)
             if any(old[at] != new[at] for old, new in pairs if old and new for at in places):
                 self.repointed.add(key)
         tables = {shape.table} if kind == DELETE else set()
-        while keys := {key for key in shape.descendants if key.parent in tables} - self.orphaned:
+        while (
+            keys := {key for key in shape.descendant_foreign_keys if key.parent in tables}
+            - self.orphaned
+        ):
             self.orphaned |= keys
             tables = {key.child for key in keys if key.on_delete not in {"", "SET NULL"}}

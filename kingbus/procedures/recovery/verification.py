@@ -17,26 +17,26 @@ from kingbus.procedures.recovery import (
     selection,
     warnings,
 )
-from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.backup import BackupContents
 from kingbus.procedures.recovery.migrations import (
-    Migrations,
+    MigrationFindings,
     gtids_up_to_recovery_end,
     read_migrations,
 )
 from kingbus.procedures.recovery.planning import RecoveryOptions, RecoveryPlanner
-from kingbus.procedures.recovery.samples import Sample
+from kingbus.procedures.recovery.samples import RowSampleResult
 from kingbus.procedures.recovery.scope import RecoveryScope
 from kingbus.procedures.recovery.start import check_sample_matches_gtids
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
-from kingbus.recovery.dependence import STATEMENT
+from kingbus.recovery.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recovery.plan import find_missing_gtids
 from kingbus.search.question import transactions
 from kingbus.statements.statement import ALL_TABLES, Table
 
 
 def make_table_predicate(scope: RecoveryScope | None) -> Callable[[Table], bool]:
-    return lambda table: scope is None or selection.has(scope.patterns, table)
+    return lambda table: scope is None or selection.is_table_selected(scope.patterns, table)
 
 
 class RecoveryVerifier:
@@ -48,7 +48,7 @@ class RecoveryVerifier:
     def __init__(
         self,
         history: RelayLogClient,
-        target: Target,
+        target: RestoredServer,
         options: RecoveryOptions,
         planner: RecoveryPlanner,
         report: Callable[[str], None],
@@ -58,12 +58,12 @@ class RecoveryVerifier:
         self._options = options
         self._planner = planner
         self._report = report
-        self._migrations = Migrations()
+        self._migrations = MigrationFindings()
         self.is_compared = False
         """Whether the restored server's tables and row counts have been checked against the SQL
         dump file from which it was restored.
         """
-        self.at_start = self.at_end = self.of_mistake = Sample()
+        self.at_start = self.at_end = self.of_mistake = RowSampleResult()
         """The results of comparing the server's rows with the binlog: before the recovery, after
         the recovery, and for the rows that the unwanted transactions changed.
         """
@@ -85,7 +85,7 @@ class RecoveryVerifier:
             self._report(text)
 
     def check_contains_backup(
-        self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
+        self, status: TargetStatus, named: BackupContents, backup: GtidSet, *, resets: bool
     ) -> None:
         """Raise TargetError unless the server contains the backup, as far as that can be
         checked.
@@ -101,7 +101,7 @@ class RecoveryVerifier:
                     evidence.check_row_count_matches(
                         table, rows, target.count_rows(names[table]), backup
                     )
-            for kind, count in named.programs.items():
+            for kind, count in named.stored_program_counts.items():
                 evidence.check_stored_program_count(
                     kind, count, target.count_programs(kind), backup
                 )
@@ -109,11 +109,11 @@ class RecoveryVerifier:
         if not resets:
             return
         own = checks.locally_written_gtids(status)
-        is_untouched = not holds_dump and target.leave_tables_alone(own, status.executed)
+        is_untouched = not holds_dump and target.gtids_changed_no_user_data(own, status.executed)
         if not evidence.may_reset_binlog(
             status, backup, holds_dump=holds_dump, is_untouched=is_untouched
         ):
-            self.warn(evidence.check_discard_confirmed(status, self._options.discarded))
+            self.warn(evidence.check_discard_confirmed(status, self._options.discardable_gtids))
         elif evidence.is_older_than_backup(status, backup) and not holds_dump:
             self.warn(warnings.older_backup_warning(status.executed.subtract(own)))
 
@@ -129,11 +129,11 @@ class RecoveryVerifier:
         )
         for found, hint in (
             (
-                self._migrations.doubts,
+                self._migrations.lossy_type_changes,
                 "to apply it: --accept-dependent. To end there instead: --before {}",
             ),
             (
-                self._migrations.nulls,
+                self._migrations.not_null_conflicts,
                 (
                     "end at --before {}. To go on from there, replace the NULLs on the server "
                     "after SET sql_log_bin=0, and repeat this with that end as --backup-gtids"
@@ -141,13 +141,13 @@ class RecoveryVerifier:
             ),
         ):
             for gtid, doubt in found:
-                if not self._options.accepts_dependent:
+                if not self._options.accepts_dependent_changes:
                     raise TargetError(doubt, hint=hint.format(gtid))
                 self.warn(doubt)
-        for migration in self._migrations.of_data:
-            if migration.is_dependent and not self._options.accepts_dependent:
+        for migration in self._migrations.data_migrations:
+            if migration.needs_restored_rows and not self._options.accepts_dependent_changes:
                 raise TargetError(
-                    migration.text,
+                    migration.description,
                     hint="to continue, add --accept-dependent, which saves the keys of the "
                     "rows that need the backfill again. To end the recovery before the "
                     f"backfill instead, use --before {migration.gtid}",
@@ -173,8 +173,10 @@ class RecoveryVerifier:
         if not (is_resumed or plan.get("left_out_in_backup")):
             check_sample_matches_gtids(sample, status, start, backup)
         if sample.differ:
-            self.warn(f"before the recovery applied any transaction, {sample.difference}")
-        elif find_missing_gtids(backup, start) and not (is_resumed or sample.earlier):
+            self.warn(f"before the recovery applied any transaction, {sample.difference_summary}")
+        elif find_missing_gtids(backup, start) and not (
+            is_resumed or sample.rows_from_executed_gtids
+        ):
             self.warn(
                 "the restored server's GTID set has more transactions than its backup, and the "
                 "sampled rows do not show whether an earlier recovery applied them or the backup "
@@ -191,15 +193,17 @@ class RecoveryVerifier:
         A server logs a transaction of its own when it first opens a MEMORY table. The tables are
         opened now so that this does not happen in the middle of the recovery.
         """
-        in_memory, uncloned = self._target.list_empty_tables(status.in_memory), list[Table]()
+        in_memory, uncloned = self._target.list_empty_tables(status.memory_tables), list[Table]()
         # Look for tables that CLONE left empty only on MySQL 8.0.17 and later, because earlier
         # versions have no CLONE.
         if checks.has_current_gtid_table(status):
-            uncloned = self._target.list_empty_tables(status.uncloned)
+            uncloned = self._target.list_empty_tables(status.tables_clone_leaves_empty)
         # Only physical backups from tools other than CLONE list their schemas. If this backup has
         # such a list, CLONE cannot be the reason for empty tables.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
-        may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
+        may_be_clone = status.is_clone or (
+            len(uncloned) == len(status.tables_clone_leaves_empty) and not is_other
+        )
         for empty, why in (
             (in_memory, "a MEMORY table is empty when a server starts"),
             (
@@ -209,12 +213,18 @@ class RecoveryVerifier:
         ):
             if start and not self.is_compared:
                 listed = [
-                    each for each in empty if not scope or selection.has(scope.patterns, each)
+                    each
+                    for each in empty
+                    if not scope or selection.is_table_selected(scope.patterns, each)
                 ]
                 self.warn(*warnings.emptied_table_warnings(listed, why))
-        if not status.in_memory:
+        if not status.memory_tables:
             return False
-        return bool(checks.locally_written_gtids(replace(status, executed=self._target.executed())))
+        return bool(
+            checks.locally_written_gtids(
+                replace(status, executed=self._target.read_executed_gtids())
+            )
+        )
 
     def check_result(
         self, plan: RecoveryPlanData, scope: RecoveryScope | None, start: GtidSet
@@ -226,7 +236,7 @@ class RecoveryVerifier:
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
             self._compare_rows_at_end(plan, scope)
         self._check_mistake_not_applied(plan, scope)
-        if start and not self.at_start.rows:
+        if start and not self.at_start.compared_row_count:
             self.warnings.append(warnings.NO_ROWS_COMPARED_WARNING)
         if not self._planner.is_left_out:
             self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
@@ -239,11 +249,15 @@ class RecoveryVerifier:
             if changes := plan.get("left_out_tables"):
                 children = evidence.cascaded_tables(changes, self._target.list_value_setting_keys())
                 self.warnings += warnings.foreign_key_warnings(children)
-                indirect = self._target.indirect() if STATEMENT in changes else set()
-                self.warnings += warnings.indirect_write_warnings(
-                    changes.get(STATEMENT, ()), indirect
+                indirect = (
+                    self._target.list_views_and_trigger_tables()
+                    if INDIRECT_STATEMENT_KIND in changes
+                    else set()
                 )
-            self.warnings += warnings.prepared_xa_warnings(self._target.prepared())
+                self.warnings += warnings.indirect_write_warnings(
+                    changes.get(INDIRECT_STATEMENT_KIND, ()), indirect
+                )
+            self.warnings += warnings.prepared_xa_warnings(self._target.list_prepared_xa_ids())
         except TargetError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
@@ -254,10 +268,10 @@ class RecoveryVerifier:
         transaction named by `--before`, by looking up the rows that those transactions changed. Any
         doubt is added to `warnings`.
         """
-        backup, following = self._options.backup, self._options.end.get("before") or ""
+        backup, following = self._options.backup, self._options.recovery_target.get("before") or ""
         self._target.clear_definition_cache()
         left_out = self._planner.left_out
-        check = mistakes.MistakeCheck(
+        check = mistakes.RecoveredRowsCheck(
             self._history,
             self._target,
             make_table_predicate(scope),
@@ -277,10 +291,14 @@ class RecoveryVerifier:
             )
             if left_out:
                 applied = gtids_up_to_recovery_end(self._history, plan).subtract(left_out)
-                self.warnings += check.of_left_out(left_out, applied, self._migrations)
+                self.warnings += check.check_skipped_transactions(
+                    left_out, applied, self._migrations
+                )
                 self.backfill_file = check.backfill_file
-            self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
-            if backup is not None and backup.may_be_ahead:
+            self.of_mistake = RowSampleResult(
+                compared_row_count=check.rows.total(), compared_table_count=len(check.rows)
+            )
+            if backup is not None and backup.may_contain_later_changes:
                 first = mistakes.find_first_transactions(
                     self._history, left_out.union(transactions(following))
                 )
@@ -299,12 +317,12 @@ class RecoveryVerifier:
         recovery began.
         """
         backup, unapplied = self._options.backup, self.at_start.first_unapplied
-        has_file = backup is not None and bool(backup.written_at)
+        has_file = backup is not None and bool(backup.file_modified_at)
         return has_file or (unapplied is not None and not is_logged_after(unapplied, transaction))
 
     def _compare_sample_rows(
         self, plan: RecoveryPlanData, scope: RecoveryScope | None, at: GtidSet
-    ) -> Sample:
+    ) -> RowSampleResult:
         """Compare a sample of the restored server's rows with the values that the binlog shows for
         them at the GTID set `at`.
 
@@ -317,15 +335,17 @@ class RecoveryVerifier:
 
         def is_wanted(table: Table) -> bool:
             names = (table, Table(table.schema, ALL_TABLES), Table(ALL_TABLES, ALL_TABLES))
-            is_listed = scope is None or selection.has(scope.patterns, table)
+            is_listed = scope is None or selection.is_table_selected(scope.patterns, table)
             return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
 
         self._target.clear_definition_cache()
         try:
-            return samples.compare(self._history, self._target, plan, at, is_wanted)
+            return samples.compare_sample_with_binlog(
+                self._history, self._target, plan, at, is_wanted
+            )
         except KingbusError as error:
             self.warn(f"the server's rows could not be compared with the log: {error}")
-            return Sample()
+            return RowSampleResult()
 
     def _compare_rows_at_end(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:
         """After the recovery, warn if sampled rows of the restored server differ from the values
@@ -336,4 +356,4 @@ class RecoveryVerifier:
         """
         self.at_end = self._compare_sample_rows(plan, scope, GtidSet.parse(plan["end"]))
         if self.at_end.differ:
-            self.warnings.append(f"at the end, {self.at_end.difference}")
+            self.warnings.append(f"at the end, {self.at_end.difference_summary}")

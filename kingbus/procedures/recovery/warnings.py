@@ -10,10 +10,10 @@ from typing import Final
 from kingbus.api_types import RecoveryPlanData, SyncerStatusData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.inputs.units import parse_time
-from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_MISTAKE_WARNING, BackupState
-from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX, some
+from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_MISTAKE_WARNING, BackupContents
+from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX, format_first_names
 from kingbus.procedures.recovery.target_status import TargetError
-from kingbus.recovery.dependence import ANY
+from kingbus.recovery.dependence import ANY_TABLE
 from kingbus.recovery.left_out import has_too_many_to_list, named
 from kingbus.recovery.plan import format_gtid_set
 from kingbus.search.question import transactions
@@ -46,7 +46,7 @@ def receiver_warning(status: SyncerStatusData) -> str:
     )
 
 
-def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
+def backup_warnings(backup: BackupContents | None, plan: RecoveryPlanData) -> Iterator[str]:
     """Yield warnings about how reliably the backup's starting point is known, for example if the
     backup records only a binlog file and position instead of GTIDs.
 
@@ -55,19 +55,19 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
     """
     if backup is None:
         return
-    if backup.doubt:
-        yield backup.doubt
+    if backup.warning:
+        yield backup.warning
     if backup.gtids is not None:
         return
     place, began = (
-        f"{escape_and_truncate(backup.file)}:{backup.position}",
+        f"{escape_and_truncate(backup.binlog_file)}:{backup.position}",
         plan.get("backup_file_time"),
     )
     hint = "name the GTID set that the backup contains: --backup-gtids SET"
     if (
         began
-        and backup.written_at
-        and parse_time(began) > backup.written_at + CLOCK_SKEW_SECONDS_MAX
+        and backup.file_modified_at
+        and parse_time(began) > backup.file_modified_at + CLOCK_SKEW_SECONDS_MAX
     ):
         raise TargetError(
             f"the backup's binlog position {place} must belong to another server, because the "
@@ -82,17 +82,17 @@ def backup_warnings(backup: BackupState | None, plan: RecoveryPlanData) -> Itera
     )
 
 
-def no_snapshot_warnings(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
+def no_snapshot_warnings(backup: BackupContents, mistaken_after: str | None) -> Iterator[str]:
     """Yield a warning if an SQL dump may already contain the unwanted changes, because it was not
     taken from a consistent snapshot and may have finished after those changes.
 
     `mistaken_after` is a time at or before the first transaction that the restored server must not
     have.
     """
-    is_before = mistaken_after and backup.written_at + CLOCK_SKEW_SECONDS_MAX < parse_time(
+    is_before = mistaken_after and backup.file_modified_at + CLOCK_SKEW_SECONDS_MAX < parse_time(
         mistaken_after
     )
-    if backup.may_be_ahead and not is_before:
+    if backup.may_contain_later_changes and not is_before:
         yield DUMP_MAY_HAVE_MISTAKE_WARNING
 
 
@@ -146,7 +146,7 @@ def check_dependents(plan: RecoveryPlanData) -> None:
     ddl = [each for each in listed if each["kind"] == DDL and not each.get("is_doubtful")]
     which = _format_first_gtid(found)
     if ddl and DDL not in plan.get("left_out_tables", {}):
-        which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
+        which += f". {ddl[0]['gtid']} is DDL on {format_first_names(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
     raise TargetError(
         f"{_dependent_count_text(found)} on what is left out of this recovery, and would bring "
@@ -185,7 +185,8 @@ def unknown_outcome_warning(left_out: GtidSet) -> str:
 def foreign_key_warnings(children: Sequence[str]) -> Iterator[str]:
     if children:
         yield (
-            f"foreign keys set values in {some(children)} by cascades, which the binlog does not "
+            f"foreign keys set values in {format_first_names(children)} "
+            "by cascades, which the binlog does not "
             "record. Later changes of those rows may have brought back what is left out of this "
             "recovery"
         )
@@ -198,7 +199,9 @@ def indirect_write_warnings(named: Sequence[str], indirect: Collection[Table]) -
     `named` lists the tables that the skipped statements name. `indirect` lists the server's views
     and its tables with triggers.
     """
-    if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
+    if {name.casefold() for name in named} & {
+        str(table).casefold() for table in (ANY_TABLE, *indirect)
+    }:
         yield (
             "what is left out of this recovery involves a trigger, a view or a stored program. "
             "The binlog does not show which tables that object changes, so later transactions "
@@ -227,7 +230,7 @@ def older_backup_warning(executed: GtidSet) -> str:
 
 def emptied_table_warnings(tables: Sequence[Table], why: str) -> Iterator[str]:
     if tables:
-        names = some([str(table) for table in tables])
+        names = format_first_names([str(table) for table in tables])
         yield f"any rows that {names} had at the backup are missing on the restored server: {why}"
 
 

@@ -8,36 +8,42 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.mistakes.log.found import transaction_time
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.rejoin.sets import GtidSplit, split_mariadb_gtids, split_mysql_gtids
 from kingbus.procedures.semi_sync import get_source_address
-from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_known_gtids
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerError
-from kingbus.servers.facts import Facts
-from kingbus.servers.server import Account, Server
-from kingbus.source.choice.codes import Code
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.server import OperatorAccount, Server
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.state.choice import select_gtids_written_by
 
-_DIVERGED_HISTORY_CODES: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED})
+_DIVERGED_HISTORY_CODES: Final = frozenset(
+    {SourceDecisionCode.ON_RECORD, SourceDecisionCode.DIFFERS, SourceDecisionCode.ABANDONED}
+)
 
 
-class Comparison:
+class GtidHistoryComparer:
     """Compares a server's history with the relay's, without changing anything. The methods raise
     InexactRewindError if the histories differ.
     """
 
-    def __init__(self, member: Member, request: Request, account: Account) -> None:
+    def __init__(
+        self, member: ClusterConnection, request: FailoverRequest, account: OperatorAccount
+    ) -> None:
         self._member = member
         self._request = request
         self._account = account
 
-    def split(self, server: Server, state: Facts) -> GtidSplit:
+    def split_shared_and_unreplicated(
+        self, server: Server, state: DatabaseServerFacts
+    ) -> GtidSplit:
         """Split the server's transactions into those that it shares with the relay or source and
         those that only it has, by GTIDs alone.
         """
@@ -56,10 +62,12 @@ class Comparison:
 
         # If the server has GTIDs that the relay lacks, ask the current source too. The source may
         # have those transactions, and the relay may simply not have received them yet.
-        if compared().own:
+        if compared().unreplicated_gtids:
             try:
                 with closing(
-                    self._account.at(get_source_address(status), login_seconds=3.0)
+                    self._account.create_server_connection(
+                        get_source_address(status), login_seconds=3.0
+                    )
                 ) as source:
                     had.update(executed_at(source))
             except ServerError:
@@ -69,12 +77,12 @@ class Comparison:
                 if status["status"] == "running":
                     raise
         split = compared()
-        if had and not split.kept.overlaps(had):
+        if had and not split.shared_gtids.overlaps(had):
             raise InexactRewindError("the server has no transaction in common with the source")
         # Require a new copy, because a replica skips events with its own server id and would never
         # get these transactions back.
         if lost := subtract_known_gtids(
-            state, select_gtids_written_by(state.uuid, relayed), split.kept
+            state, select_gtids_written_by(state.uuid, relayed), split.shared_gtids
         ):
             raise InexactRewindError(
                 "the server has lost transactions that it wrote while it was the source: "
@@ -86,27 +94,31 @@ class Comparison:
         """Ask the relay to compare samples of the server's binary log with its own log. Raises
         InexactRewindError if they differ.
         """
-        compared = self._request.compare(self._member.api, ignores_old_source=True)
+        compared = self._request.compare_candidate_with_relay(
+            self._member.api, ignores_old_source=True
+        )
         if compared.get("code") in _DIVERGED_HISTORY_CODES:
             raise InexactRewindError(compared["reason"])
 
-    def check_history(self, server: Server, state: Facts, split: GtidSplit) -> None:
+    def check_history(self, server: Server, state: DatabaseServerFacts, split: GtidSplit) -> None:
         """Check that the GTIDs that the server shares with the relay denote the same transactions.
 
         A server that lost the end of its binary log, or was restored, reuses GTIDs for other rows.
         """
         self.check_rows_agree()
-        runs = list(select_gtids_written_by(state.uuid, split.kept).runs())
+        runs = list(select_gtids_written_by(state.uuid, split.shared_gtids).runs())
         if not runs:
             return
         key, tag, _, number = runs[-1]
         last = GtidSet()
         last.add(key, tag, number, number)
         try:
-            written = own_log.read_transaction_timestamp(server, split.kept.subtract(last), last)
-            if written is None or written < (started := server.started()):
+            written = own_log.read_transaction_timestamp(
+                server, split.shared_gtids.subtract(last), last
+            )
+            if written is None or written < (started := server.query_start_time()):
                 return
-            (relayed,) = RelayLogClient(self._member.api, self._request.channel).find(
+            (relayed,) = RelayLogClient(self._member.api, self._request.channel).find_by_gtids(
                 [format_gtid(key, tag, number)]
             )
         except AdminApiError:

@@ -11,7 +11,7 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import GTID_NUMBER_OFFSET, FormatDescription
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
 from kingbus.binlog.mariadb import commit_id_of
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import SAFE_TIMEOUT_SECONDS_MIN
 
 GTID_EVENT_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
@@ -39,17 +39,17 @@ class ServerRun:
     """
 
     times: set[int] = field(default_factory=set)
-    was_relayed: bool = True
+    first_commits_were_relayed: bool = True
     """Whether the relay received the first transactions that mysqld logged after this start. If
     not, the relay never saw whether semi-sync was on during this run of mysqld.
     """
     was_shut_down: bool = False
-    went_on: bool = False
+    kept_committing: bool = False
     """Whether one of the commits began after another had ended, which shows that commits did not
     wait for semi-sync.
     """
-    may_have_gone_on: bool = False
-    groups: int = 0
+    may_have_kept_committing: bool = False
+    commit_group_count: int = 0
 
 
 class ServerRunCollector:
@@ -65,14 +65,14 @@ class ServerRunCollector:
         self._sessions: set[bytes] = set()
         self._previous_type = 0
 
-    def take(self, header: EventHeader, event: bytes, *, is_own: bool) -> None:
+    def process_event(self, header: EventHeader, event: bytes, *, is_own: bool) -> None:
         if header.type == EventType.FORMAT_DESCRIPTION:
             if not self._is_rotated:
                 # Decide whether this file begins with a server start. The server clears `created`
                 # if the dump leaves out the file's first transaction, so that field is needed only
                 # for the first file.
                 is_start = bool(self.all or FormatDescription.decode(event).created)
-                self.all.append(ServerRun(was_relayed=not is_start))
+                self.all.append(ServerRun(first_commits_were_relayed=not is_start))
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
@@ -81,7 +81,7 @@ class ServerRunCollector:
             self._is_rotated |= bool(header.timestamp)
         elif header.type == EventType.STOP:
             self.all[-1].was_shut_down = True
-        elif is_own and not self.all[-1].went_on:
+        elif is_own and not self.all[-1].kept_committing:
             self._add_unreplicated_event(self.all[-1], header, event)
         self._previous_type = header.type
 
@@ -91,7 +91,7 @@ class ServerRunCollector:
         if header.type == EventType.GTID_MARIADB:
             group = commit_id_of(event)
             if not group or group != self._group:
-                run.groups += 1
+                run.commit_group_count += 1
             self._group = group
         elif (
             header.type == EventType.GTID
@@ -99,19 +99,21 @@ class ServerRunCollector:
         ):
             last_committed, number = _LOGICAL_CLOCK_STRUCT.unpack_from(event, GTID_NUMBER_OFFSET)
             self._first_number = self._first_number or number
-            run.may_have_gone_on |= last_committed >= self._first_number
+            run.may_have_kept_committing |= last_committed >= self._first_number
             # A commit whose `last_committed` refers to another unreplicated commit normally proves
             # that commits did not wait for semi-sync. It proves nothing right after a server start:
             # until the first commit has ended, MySQL logs each commit as depending on the previous
             # commit.
-            run.went_on = run.may_have_gone_on and run.was_relayed
+            run.kept_committing = run.may_have_kept_committing and run.first_commits_were_relayed
         elif header.type == EventType.QUERY and self._previous_type in GTID_EVENT_TYPES:
             session = event[HEADER_BYTES : HEADER_BYTES + 4]
-            run.went_on = session in self._sessions
+            run.kept_committing = session in self._sessions
             self._sessions.add(session)
 
 
-def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[str]:
+def reasons_commits_may_be_confirmed(
+    runs: list[ServerRun], facts: DatabaseServerFacts, *, lost_at: float
+) -> Iterator[str]:
     """Yield the reasons why the server may have confirmed one of its unreplicated commits to a
     client.
 
@@ -134,18 +136,21 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
                 "the server was shut down cleanly, which confirms the commits that are waiting "
                 "for semi-sync"
             )
-        if not run.was_relayed or max(run.times) > lost_at + CLOCK_SKEW_TOLERANCE_SECONDS:
+        if (
+            not run.first_commits_were_relayed
+            or max(run.times) > lost_at + CLOCK_SKEW_TOLERANCE_SECONDS
+        ):
             yield (
                 "the server committed these transactions while the relay did not see semi-sync "
                 "enabled on that server"
             )
         if (
-            run.went_on
-            or run.groups > BLOCKED_COMMIT_GROUPS_MAX
+            run.kept_committing
+            or run.commit_group_count > BLOCKED_COMMIT_GROUPS_MAX
             or max(run.times) - min(run.times) > BLOCKED_COMMIT_WINDOW_SECONDS
         ):
             yield went_on
-    if present.went_on or present.groups > BLOCKED_COMMIT_GROUPS_MAX + 1:
+    if present.kept_committing or present.commit_group_count > BLOCKED_COMMIT_GROUPS_MAX + 1:
         yield went_on
     # A server without SET PERSIST forgets semi-sync at a restart, so its current setting says
     # nothing about earlier runs.
@@ -154,9 +159,9 @@ def doubts(runs: list[ServerRun], facts: Facts, *, lost_at: float) -> Iterator[s
             "the server's semi-sync is off, or can time out and confirm commits without an "
             "acknowledgement"
         )
-    if present.times and not present.was_relayed and semi_sync is not None:
+    if present.times and not present.first_commits_were_relayed and semi_sync is not None:
         if facts.may_have_toggled_semi_sync and (
-            facts.started < lost_at or present.may_have_gone_on
+            facts.started < lost_at or present.may_have_kept_committing
         ):
             yield (
                 "the server restarted, and semi-sync may have been switched on only later than "

@@ -19,8 +19,8 @@ from kingbus.binlog.mariadb import MariaDBGtid
 from kingbus.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.durable_files import sync_directory
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.rejoin.confirmation import GTID_EVENT_TYPES, ServerRunCollector
 from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.servers.server import Server
@@ -38,39 +38,47 @@ class UnreplicatedLog:
     """The transactions that only a former source has, as read from its binary log and saved in
     `file`.
 
-    `inexact` says why the transactions cannot be undone, or is empty if they can. `mistake` holds
-    their row changes, up to the first change that cannot be undone.
+    `why_not_undoable` says why the transactions cannot be undone, or is empty if they can.
+    `changes_to_undo` holds their row changes, up to the first change that cannot be undone.
     """
 
     file: Path
-    mistake: Mistake
+    changes_to_undo: UnwantedTransactions
     gtids: GtidSet = field(default_factory=GtidSet)
     runs: ServerRunCollector = field(default_factory=ServerRunCollector)
-    inexact: str = ""
+    why_not_undoable: str = ""
 
 
-def read(server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]) -> UnreplicatedLog:
+def read_unreplicated_transactions(
+    server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]
+) -> UnreplicatedLog:
     """Read the transactions that only this server has from its binary log, and save them in a file.
 
     The file is named after a hash of its events, so repeated attempts neither fill the disk nor
     replace a different file. Raises ServerError, and KingbusError if the file cannot be written.
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
-    found = UnreplicatedLog(file=directory / f"rejoin-{name}.part", mistake=Mistake(spool))
+    found = UnreplicatedLog(
+        file=directory / f"rejoin-{name}.part", changes_to_undo=UnwantedTransactions(spool)
+    )
     with (
         _write_atomically(found) as saved,
-        closing(server.stream_binlog_events(split.kept)) as events,
+        closing(server.stream_binlog_events(split.shared_gtids)) as events,
     ):
-        reader = _UnreplicatedEventReader(found, split.own, saved)
+        reader = _UnreplicatedEventReader(found, split.unreplicated_gtids, saved)
         for event in events:
-            reader.take(event)
+            reader.process_event(event)
         found.file = directory / f"rejoin-{name}-{reader.digest.hexdigest()[:12]}.binlog"
     # A MariaDB GTID set may include sequence numbers that were never used, so check only the last
     # number of each range.
-    runs = split.own.runs()
+    runs = split.unreplicated_gtids.runs()
     has_ends = all(found.gtids.contains_gtid(key, tag, last) for key, tag, _, last in runs)
-    if not (has_ends if server.dialect().is_mariadb else found.gtids.contains(split.own)):
-        found.inexact = found.inexact or "its binary log no longer has all of these transactions"
+    if not (
+        has_ends if server.dialect().is_mariadb else found.gtids.contains(split.unreplicated_gtids)
+    ):
+        found.why_not_undoable = (
+            found.why_not_undoable or "its binary log no longer has all of these transactions"
+        )
     return found
 
 
@@ -103,7 +111,7 @@ class _UnreplicatedEventReader:
         self._crc_bytes = 0
         self._is_own = False
 
-    def take(self, event: bytes) -> None:
+    def process_event(self, event: bytes) -> None:
         found, header = self._found, EventHeader.decode(event)
         if header.type == EventType.FORMAT_DESCRIPTION:
             self._description, self._crc_bytes = event, FormatDescription.decode(event).crc_bytes
@@ -113,7 +121,7 @@ class _UnreplicatedEventReader:
         # transactions.
         elif header.type in HEARTBEAT_TYPES:
             self._is_own = False
-        found.runs.take(header, event, is_own=self._is_own)
+        found.runs.process_event(header, event, is_own=self._is_own)
         if not self._is_own and found.gtids:
             self._mark_as_not_undoable(
                 "the server has applied transactions of the source after its own unreplicated "
@@ -125,11 +133,11 @@ class _UnreplicatedEventReader:
         self.digest.update(event)
         self._description = b""
         try:
-            if not found.inexact:
-                found.mistake.take(event)
-        except (RefusedError, MalformedEventError) as error:
+            if not found.why_not_undoable:
+                found.changes_to_undo.feed(event)
+        except (UndoRefusedError, MalformedEventError) as error:
             self._mark_as_not_undoable(str(error))
-        if header.type == EventType.XA_PREPARE or found.mistake.has_xa:
+        if header.type == EventType.XA_PREPARE or found.changes_to_undo.has_xa:
             self._mark_as_not_undoable(
                 "an unreplicated transaction prepares, commits or rolls back an XA transaction"
             )
@@ -138,10 +146,12 @@ class _UnreplicatedEventReader:
         self._is_own = self._own.contains_gtid(*gtid)
         if self._is_own:
             self._found.gtids.add(*gtid, gtid[2])
-            self._found.mistake.begin(format_gtid(*gtid), has_checksums=bool(self._crc_bytes))
+            self._found.changes_to_undo.begin_transaction(
+                format_gtid(*gtid), has_checksums=bool(self._crc_bytes)
+            )
 
     def _mark_as_not_undoable(self, why: str) -> None:
-        self._found.inexact = self._found.inexact or why
+        self._found.why_not_undoable = self._found.why_not_undoable or why
 
 
 def _decode_gtid(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[bytes, str, int]:

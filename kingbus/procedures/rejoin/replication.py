@@ -6,12 +6,12 @@ from functools import partial
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
-from kingbus.procedures.loop import DeadlinePassedError, Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.procedures.shared.channels import (
@@ -20,15 +20,15 @@ from kingbus.procedures.shared.channels import (
     choose_unused_channel_name,
     find_duplicate_channels,
 )
-from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import is_temporary
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.procedures.shared.upstreams import build_source_history, classify_replication_channels
 from kingbus.security.secrets import Secret
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 
 REPLICATION_START_WAIT_SECONDS: Final = 60.0
 _PURGED_GTIDS_ERROR_PATTERN: Final = re.compile("purged|Could not find GTID state")
@@ -37,23 +37,23 @@ needed because temporary refusals have the same error number.
 """
 
 
-class Replication:
+class RelayReplicationSetup:
     """Makes a rejoining server replicate from the relay. See `RejoinOptions` for `user` and
     `listeners`. All methods block.
     """
 
     def __init__(
         self,
-        member: Member,
-        request: Request,
+        member: ClusterConnection,
+        request: FailoverRequest,
         *,
-        account: Account,
+        account: OperatorAccount,
         user: tuple[str, Secret] | None,
         listeners: Sequence[Address],
         report: Callable[[str], None],
     ) -> None:
         self._member = member
-        self._relay = Relay(member, request)
+        self._relay = PromotionRelayClient(member, request)
         self._account = account
         self._user = user
         self._listeners = listeners
@@ -79,7 +79,7 @@ class Replication:
         """
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
-        server.perform(statements.detach_statements(state.dialect, temporary))
+        server.execute_statements(statements.detach_statements(state.dialect, temporary))
         history = build_source_history(relay, relay.executed)
         channels = classify_replication_channels(server, state, self._account, history)
         # Ignore stopped replication channels whose origin cannot be determined. A former source
@@ -89,7 +89,7 @@ class Replication:
         kept = choose_channel_for_source(state, counted)
         if replaces:
             duplicates = find_duplicate_channels(kept, state, channels, history)
-            server.perform(
+            server.execute_statements(
                 statements.detach_statements(state.dialect, [e.link.name for e in duplicates])
             )
         self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
@@ -100,15 +100,17 @@ class Replication:
         else:
             if all(each.link.is_stopped for each in channels):
                 self._set_gtid_position(server, state)
-            server.ask(statements.start(state.dialect, name))
+            server.ask(statements.start_channel_statement(state.dialect, name))
         turn = partial(self._poll_replication, server, name, state, relay.executed)
         try:
-            Loop(self._member, REPLICATION_START_WAIT_SECONDS, self._report, quiet=5.0).run(turn)
+            PollingLoop(self._member, REPLICATION_START_WAIT_SECONDS, self._report, quiet=5.0).run(
+                turn
+            )
         except DeadlinePassedError as error:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
     def _poll_replication(
-        self, server: Server, name: str, before: Facts, relayed: GtidSet
+        self, server: Server, name: str, before: DatabaseServerFacts, relayed: GtidSet
     ) -> str | None:
         """Check once whether the replication channel `name` works, and configure it again if that
         can fix a login or TLS error.
@@ -118,7 +120,7 @@ class Replication:
         """
         now = look(server)
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
-        is_ours = self._replaces or relay_users.is_created(link.user, now.server_id)
+        is_ours = self._replaces or relay_users.is_generated_replica_user(link.user, now.server_id)
         is_broken = link.receive_error if self._replaces else link.is_login_refused
         if link.lacks_tls and not self.tls and (is_ours or self._is_set_up):
             # Switch TLS on, because the relay requires it and no TLS settings were recorded for
@@ -135,7 +137,7 @@ class Replication:
         elif error := link.apply_error or (link.receives == "No" and link.receive_error):
             raise KingbusError(f"{server.address} does not replicate: {error}")
         elif link.receives == "Yes" and link.applies:
-            has_all = not now.lacks(relayed)
+            has_all = not now.missing_gtids(relayed)
             is_applying = now.executed != before.executed
             return (
                 None
@@ -166,17 +168,19 @@ class Replication:
             user, password = self._relay.create_user(
                 relay_users.REPLICA_USER_PREFIX,
                 state.server_id,
-                otherwise=relay_users.REPLICA_USER_OPTION_HINT,
+                otherwise=relay_users.USE_EXISTING_USER_HINT,
             )
         existing = [link for link in state.links if link.name == name]
-        server.perform(statements.stop_statements(dialect, existing))
+        server.execute_statements(statements.stop_statements(dialect, existing))
         if dialect.has_source_lists:
-            server.attempt(statements.remove_source_list_statement(name, self._relay.group_name))
+            server.execute_ignoring_errors(
+                statements.remove_source_list_statement(name, self._relay.group_name)
+            )
         self._set_gtid_position(server, look(server))
-        server.perform(
-            attachment.attaching(
-                # An empty `primary_ids` keeps `attaching` from changing MariaDB's gtid_slave_pos,
-                # which `_set_gtid_position` has already set.
+        server.execute_statements(
+            attachment.attach_replica_statements(
+                # An empty `primary_ids` keeps `attach_replica_statements` from changing MariaDB's
+                # gtid_slave_pos, which `_set_gtid_position` has already set.
                 sources | {"primary_ids": []},
                 nodes[0],
                 dialect,
@@ -195,7 +199,7 @@ class Replication:
                 "instead"
             )
 
-    def _set_gtid_position(self, server: Server, state: Facts) -> None:
+    def _set_gtid_position(self, server: Server, state: DatabaseServerFacts) -> None:
         """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote as a
         source.
 
@@ -204,4 +208,6 @@ class Replication:
         transactions.
         """
         if state.dialect.is_mariadb and not self.keeps_position:
-            server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")
+            server.ask(
+                f"SET GLOBAL gtid_slave_pos = '{MariadbGtidPosition.from_gtid_set(state.executed)}'"
+            )

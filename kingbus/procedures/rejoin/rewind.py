@@ -12,12 +12,12 @@ from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.procedures.mistakes.selection import TransactionSelection
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.rejoin.sets import (
     GtidSplit,
@@ -34,10 +34,10 @@ from kingbus.procedures.undo.session import (
     MISSING_PARENT_ERROR_CODES,
     Session,
 )
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerRefusedError
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 
 REWIND_SCHEMA_NAME: Final = "kingbus_rewind"
 _PENDING_REWIND_TABLE: Final = f"{REWIND_SCHEMA_NAME}.pending"
@@ -53,23 +53,25 @@ help.
 """
 
 
-def is_pending(server: Server) -> bool:
+def has_unfinished_rewind(server: Server) -> bool:
     """Return whether an earlier `kingbus source rejoin --rewind` was interrupted on this server, as
     shown by its leftover schema `kingbus_rewind`.
     """
     return (REWIND_SCHEMA_NAME,) in server.rows("SHOW DATABASES")
 
 
-def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake) -> int:
+def rewind(
+    account: OperatorAccount, old: OldSource, split: GtidSplit, mistake: UnwantedTransactions
+) -> int:
     """Undo the server's unreplicated transactions, remove their GTIDs, and return the number of
     changed rows.
 
     The server is read-only before and after. Raises InexactRewindError and ServerError.
     """
-    sets = f"{quoted(str(split.kept))}, {quoted(str(split.own))}"
+    sets = f"{quoted(str(split.shared_gtids))}, {quoted(str(split.unreplicated_gtids))}"
     note = f"INSERT INTO {_PENDING_REWIND_TABLE} VALUES (1, {sets})"  # noqa: S608
     report = UndoReport(target=old.address)
-    with alone(old) as server:
+    with exclusive_unlogged_session(old) as server:
         server.ask(f"CREATE DATABASE IF NOT EXISTS {REWIND_SCHEMA_NAME}")
         server.ask(
             f"CREATE TABLE IF NOT EXISTS {_PENDING_REWIND_TABLE}"
@@ -88,17 +90,17 @@ def rewind(account: Account, old: OldSource, split: GtidSplit, mistake: Mistake)
         if not report.applied:
             server.ask(note)
         _reset_gtids(old, split)
-    return report.planned
+    return report.planned_row_count
 
 
-def finish(old: OldSource) -> bool:
+def finish_interrupted_rewind(old: OldSource) -> bool:
     """Finish an interrupted `kingbus source rejoin --rewind` by removing the GTIDs of the
     transactions whose rows were already undone. Return False if the interrupted command had not
     changed any row.
 
     Raises InexactRewindError if the server has committed something since the interruption.
     """
-    with alone(old) as server:
+    with exclusive_unlogged_session(old) as server:
         # FOR UPDATE waits for any commit that the interrupted command has already sent.
         read = f"SELECT kept, own FROM {_PENDING_REWIND_TABLE} FOR UPDATE"  # noqa: S608
         has_table = server.rows(f"SHOW TABLES FROM {REWIND_SCHEMA_NAME}")
@@ -106,7 +108,7 @@ def finish(old: OldSource) -> bool:
             server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             return False
         kept, own = map(GtidSet.parse, notes[0])
-        _reset_gtids(old, GtidSplit(kept=kept, own=own))
+        _reset_gtids(old, GtidSplit(shared_gtids=kept, unreplicated_gtids=own))
     return True
 
 
@@ -126,14 +128,16 @@ def clear_global_tx_read_only(old: OldSource) -> None:
             old.kill_other_sessions()
 
 
-def _undo_row_changes(account: Account, mistake: Mistake, note: str, report: UndoReport) -> None:
+def _undo_row_changes(
+    account: OperatorAccount, mistake: UnwantedTransactions, note: str, report: UndoReport
+) -> None:
     options = UndoOptions(
-        selection=Selection(),
-        applies=True,
-        skips_changed=False,
-        accepted=frozenset(),
+        selection=TransactionSelection(),
+        applies_changes=True,
+        skips_changed_rows=False,
+        accepted_risk_options=frozenset(),
         limit=3,
-        along=(note,),
+        extra_statements=(note,),
     )
     session = Session(Address.parse(report.target), user=account.user, password=account.password)
     try:
@@ -141,7 +145,7 @@ def _undo_row_changes(account: Account, mistake: Mistake, note: str, report: Und
             session.run("SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE")
             undo.prepare_last_transactions(mistake)
             undo.run(lambda **_: None)
-    except (RefusedError, InexactError, MalformedEventError) as error:
+    except (UndoRefusedError, NotReproducibleInSqlError, MalformedEventError) as error:
         raise InexactRewindError(str(error)) from error
     except ServerRefusedError as error:
         if error.code in _ROW_REJECTED_ERROR_CODES:
@@ -162,8 +166,8 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     """
     # Make the server read-only first, because a commit during the reset would keep its rows but
     # lose its GTID.
-    dialect = old.shut().dialect
-    server, kept = old.server, split.kept
+    dialect = old.force_read_only().dialect
+    server, kept = old.server, split.shared_gtids
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
     logged = GtidSet.parse(server.rows(f"SELECT @@GLOBAL.{variable}")[0][0])
     if not has_no_writes_since_rewind(split, logged, is_mariadb=dialect.is_mariadb):
@@ -171,7 +175,7 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
             "the server committed a new transaction while its unreplicated transactions were "
             "being undone"
         )
-    server.ask(dialect.forget, seconds=_SLOW_STATEMENT_SECONDS_MAX)
+    server.ask(dialect.reset_binary_logs_statement, seconds=_SLOW_STATEMENT_SECONDS_MAX)
     old.unlock()
     if not dialect.is_mariadb:
         server.ask("SET GLOBAL super_read_only = OFF")
@@ -180,21 +184,23 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     server.ask(f"UPDATE {_PENDING_REWIND_TABLE} SET own = ''")  # noqa: S608
     if dialect.is_mariadb:
         server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(format_gtid_binlog_state(kept))}")
-        server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(Position.of(kept)))}")
+        server.ask(
+            f"SET GLOBAL gtid_slave_pos = {quoted(str(MariadbGtidPosition.from_gtid_set(kept)))}"
+        )
     else:
         server.ask(f"SET GLOBAL gtid_purged = {quoted(str(kept))}")
     server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
 
 
 @contextmanager
-def alone(old: OldSource) -> Iterator[Server]:
+def exclusive_unlogged_session(old: OldSource) -> Iterator[Server]:
     """Give this session exclusive write access to the server, with binary logging off.
 
     Lifting `super_read_only` lets all administrators write, and some applications log in as
     administrators. So the other sessions are killed, and new sessions are read-only. On MariaDB
     they stay read-only until the server is attached.
     """
-    state = old.shut()
+    state = old.force_read_only()
     server = old.server
     if state.runs_events:
         server.ask(statements.set_event_scheduler_statement("OFF"))
@@ -204,10 +210,10 @@ def alone(old: OldSource) -> Iterator[Server]:
         old.unlock()
         if statements.is_super_read_only(state):
             server.ask("SET GLOBAL super_read_only = OFF")
-        server.perform(["SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE"])
+        server.execute_statements(["SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE"])
         yield server
     finally:
-        old.shut()
+        old.force_read_only()
         old.unlock()
         # On MySQL, lift the read-only transaction default, because `super_read_only` blocks writers
         # again.

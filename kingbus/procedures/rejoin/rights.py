@@ -6,7 +6,7 @@ from kingbus.procedures.shared import rights
 from kingbus.servers.privileges import REPLICATION_ADMIN_PRIVILEGES, PrivilegeNeed, PrivilegeNeeds
 
 REQUIRED_PRIVILEGES: Final[PrivilegeNeeds] = (
-    *rights.FENCE,
+    *rights.SET_READ_ONLY_PRIVILEGES,
     *REPLICATION_ADMIN_PRIVILEGES,
     PrivilegeNeed(purpose="read the former source's binary log", both=("REPLICATION SLAVE",)),
 )

@@ -20,9 +20,9 @@ from kingbus.api_types import EditInstance, Rewound
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.rejoin import confirmation, own_log, rewind, rights
-from kingbus.procedures.rejoin.comparison import Comparison
+from kingbus.procedures.rejoin.comparison import GtidHistoryComparer
 from kingbus.procedures.rejoin.errors import (
     InexactRewindError,
     MaybeConfirmedError,
@@ -31,10 +31,10 @@ from kingbus.procedures.rejoin.errors import (
     UnexpectedServerError,
 )
 from kingbus.procedures.rejoin.own_log import UnreplicatedLog
-from kingbus.procedures.rejoin.replication import Replication
+from kingbus.procedures.rejoin.replication import RelayReplicationSetup
 from kingbus.procedures.rejoin.sets import GtidSplit
 from kingbus.procedures.shared import events, sightings, statements
-from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.observations import ConcurrentPromotionError
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.rights import check
@@ -43,21 +43,21 @@ from kingbus.procedures.undo.reports import format_row_count
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.source.choice.fitness import describe_possible_row_loss
 from kingbus.state.choice import count_gtids_of_other_servers
-from kingbus.state.instances import ROLE_REPLICA, ROLE_SEEDING, Instance
+from kingbus.state.instances import ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
 from kingbus.texts import (
-    counted,
     escape_and_truncate,
-    instance_add_command,
-    instance_seed_command,
+    format_count_with_noun,
+    format_instance_add_command,
+    format_instance_seed_command,
     quote_shell_word,
 )
 
-__all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "isolate"]
+__all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "fence_and_detach_server"]
 
 REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
 LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
@@ -80,10 +80,10 @@ class RejoinOptions:
     """
 
     address: str
-    account: Account
+    account: OperatorAccount
     identity: str = ""
     channel: str = ""
-    rewinds: bool = False
+    undo_unreplicated: bool = False
     only_unconfirmed: bool = False
     save_to: Path = Path()
     replica_user: tuple[str, Secret] | None = None
@@ -93,15 +93,15 @@ class RejoinOptions:
     instance add` or `instance seed`). Its UUID then need not match an earlier record of the same
     address.
     """
-    is_seeded: bool = False
+    has_fresh_copy: bool = False
     may_promote: bool | None = None
     tls: Mapping[str, str] = field(default_factory=dict)
 
 
 def fence(
-    member: Member,
+    member: ClusterConnection,
     channel: str,
-    account: Account,
+    account: OperatorAccount,
     address: str,
     report: Callable[[str], None],
     identity: str = "",
@@ -109,40 +109,44 @@ def fence(
     """Make the server at `address` read-only. Raises KingbusError on failure, or if the server is
     the source.
     """
-    with closing(OldSource(account.at(address, login_seconds=3.0), report=report)) as old:
+    with closing(
+        OldSource(account.create_server_connection(address, login_seconds=3.0), report=report)
+    ) as old:
         state = _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
-        lock(old.server)
+        acquire_rejoin_lock(old.server)
         _fence_persistently(old)
         for note in _stop_mariadb_scheduled_events(old.server, state):
             report(f"note: {note}")
 
 
-def isolate(
-    member: Member, options: RejoinOptions, report: Callable[[str], None], identity: str
+def fence_and_detach_server(
+    member: ClusterConnection, options: RejoinOptions, report: Callable[[str], None], identity: str
 ) -> None:
     """Make a server read-only, switch its semi-sync off, and remove its replication channels.
     Raises KingbusError.
     """
-    with closing(OldSource(options.account.at(options.address), report=report)) as old:
+    with closing(
+        OldSource(options.account.create_server_connection(options.address), report=report)
+    ) as old:
         server, state = old.server, _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
-        lock(server, waits=True)
+        acquire_rejoin_lock(server, waits=True)
         # Switch semi-sync off first, because an applier that waits for an acknowledgement cannot
         # be stopped.
-        server.perform(statements.disable_semi_sync_statements(_fence_persistently(old)))
+        server.execute_statements(statements.disable_semi_sync_statements(_fence_persistently(old)))
         rewind.clear_global_tx_read_only(old)
         names = [link.name for link in state.links]
-        server.perform(
+        server.execute_statements(
             statements.detach_statements(state.dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
         )
         if not state.dialect.is_mariadb:
             # Reset replication in any case, because a cloned channel that failed to load is not
             # listed.
-            server.ask(state.dialect.detach)
+            server.ask(state.dialect.reset_replica_all_statement)
 
 
-def _read_expected_server(server: Server, identity: str) -> Facts:
+def _read_expected_server(server: Server, identity: str) -> DatabaseServerFacts:
     """Read a server's state. Raises UnexpectedServerError if the server does not have the expected
     UUID.
     """
@@ -151,16 +155,18 @@ def _read_expected_server(server: Server, identity: str) -> Facts:
         raise UnexpectedServerError(
             f"{server.address} is the server {state.uuid}, not {identity}. Nothing was changed",
             hint="if the new server has the source's data, record it in the cluster: "
-            f"{instance_add_command(server.address)}",
+            f"{format_instance_add_command(server.address)}",
         )
     return state
 
 
-def lock(server: Server, *, waits: bool = False) -> None:
+def acquire_rejoin_lock(server: Server, *, waits: bool = False) -> None:
     """Take the rejoin lock at the server, because two commands or guards working there would kill
     each other's sessions.
     """
-    if not server.holds(REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0):
+    if not server.acquire_named_lock(
+        REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0
+    ):
         raise ConcurrentPromotionError(
             f"another command or a guard is at work at {server.address}, and holds the rejoin "
             "lock there"
@@ -168,16 +174,16 @@ def lock(server: Server, *, waits: bool = False) -> None:
     server.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_IDLE_SECONDS}")
 
 
-def _fence_persistently(old: OldSource) -> Facts:
+def _fence_persistently(old: OldSource) -> DatabaseServerFacts:
     """Make the server read-only, persistently if it supports SET PERSIST."""
-    state = old.shut()
+    state = old.force_read_only()
     if state.dialect.can_persist and state.persisted_guard != "ON":
         old.server.ask(statements.fence(state.dialect))
     old.unlock()
     return state
 
 
-def _stop_mariadb_scheduled_events(server: Server, before: Facts) -> list[str]:
+def _stop_mariadb_scheduled_events(server: Server, before: DatabaseServerFacts) -> list[str]:
     """Keep scheduled events (CREATE EVENT) from running on a former MariaDB source, where
     `read_only` does not stop them. Returns a note for the operator if that fails.
     """
@@ -191,14 +197,14 @@ def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> Rebu
     that as its hint.
     """
     why = f"{options.address} has to be rebuilt: {reason}"
-    command = instance_seed_command(options.address, options.account.user)
+    command = format_instance_seed_command(options.address, options.account.user)
     if not dialect.can_clone:
         command += " --with COMMAND"
         why += ". It needs a COMMAND that copies, such as conf/seed-mariadb.sh"
     return RebuildError(why, hint=command)
 
 
-def configuration_notes(state: Facts) -> list[str]:
+def configuration_notes(state: DatabaseServerFacts) -> list[str]:
     """Return a note that tells the operator to make the replica read-only and disable semi-sync in
     its configuration file. The list is empty if the server supports SET PERSIST, which makes that
     unnecessary.
@@ -216,7 +222,7 @@ class Rejoin:
     """
 
     def __init__(
-        self, member: Member, options: RejoinOptions, report: Callable[[str], None]
+        self, member: ClusterConnection, options: RejoinOptions, report: Callable[[str], None]
     ) -> None:
         self.notes: list[str] = []
         self._member = member
@@ -224,9 +230,9 @@ class Rejoin:
         self._report = report
         self._address = options.address
         self._again = options.account.command("rejoin", options.address)
-        request = Request(to=options.address, channel=options.channel)
-        self._comparison = Comparison(member, request, options.account)
-        self._replication = Replication(
+        request = FailoverRequest(candidate_address=options.address, channel=options.channel)
+        self._comparison = GtidHistoryComparer(member, request, options.account)
+        self._replication = RelayReplicationSetup(
             member,
             request,
             account=options.account,
@@ -234,7 +240,9 @@ class Rejoin:
             listeners=options.listeners,
             report=report,
         )
-        self._old = OldSource(options.account.at(options.address), report=report)
+        self._old = OldSource(
+            options.account.create_server_connection(options.address), report=report
+        )
         self._keeps_own = False
         """Whether the server may keep transactions that the source lacks. That is allowed for a
         replica that was added with `--no-promote`, because it never becomes the source.
@@ -258,9 +266,9 @@ class Rejoin:
             identity = "" if options.adds else options.identity or entry.identity
             state = _read_expected_server(self._server, identity)
             is_replica = bool(identity) and entry.role == ROLE_REPLICA and not entry.awaits_rejoin
-            self._keeps_own = is_replica and not (entry.may_promote or options.rewinds)
+            self._keeps_own = is_replica and not (entry.may_promote or options.undo_unreplicated)
             self._replication.keeps_position = self._keeps_own
-            lock(self._server, waits=options.adds)
+            acquire_rejoin_lock(self._server, waits=options.adds)
             status = api.get_binlog_syncer_status(channel=options.channel)
             roles.check_not_source(status, state)
             roles.check_not_in_replication_group(state)
@@ -277,15 +285,15 @@ class Rejoin:
             except InexactRewindError as error:
                 raise rebuild_error(options, state.dialect, str(error)) from error
             if options.adds or entry.identity:
-                self._record(entry, state, inherits=judge_copy(self._server))
+                self._record_server_as_replica(entry, state, inherits=judge_copy(self._server))
             if status.get("keeps_promotions"):
                 api.put_binlog_syncer_rejoined({"server_uuid": state.uuid}, channel=options.channel)
 
-    def _check_copy_is_complete(self, entry: Instance, state: Facts) -> None:
+    def _check_copy_is_complete(self, entry: DatabaseInstance, state: DatabaseServerFacts) -> None:
         """Refuse to make the server a replica while `kingbus instance seed` or the import of an SQL
         dump may have left its data incomplete. The server's GTIDs would not reveal that.
         """
-        if entry.role == ROLE_SEEDING and not self._options.is_seeded:
+        if entry.role == ROLE_SEEDING and not self._options.has_fresh_copy:
             raise InexactRewindError(
                 "`kingbus instance seed` began to copy data to the server, and has not finished"
             )
@@ -298,14 +306,18 @@ class Rejoin:
             # Refuse a server whose binary log was reset by somebody else, as happens when a dump is
             # loaded. `--rewind` resets the log too, so the server's start time is recorded below.
             # If that time is unchanged, a repeated command knows that kingbus did the reset.
-            is_ours = entry.started == state.started or rewind.is_pending(self._server)
+            is_ours = entry.started == state.started or rewind.has_unfinished_rewind(self._server)
             if state.executed and state.purged.contains(state.executed) and not is_ours:
                 raise InexactRewindError(
                     "the server's binary log was reset, as happens when an SQL dump is loaded"
                 )
-            self._edit({"address": self._address, "started": state.started, "if_role": entry.role})
+            self._update_instance_record(
+                {"address": self._address, "started": state.started, "if_role": entry.role}
+            )
 
-    def _record(self, entry: Instance, state: Facts, *, inherits: str) -> None:
+    def _record_server_as_replica(
+        self, entry: DatabaseInstance, state: DatabaseServerFacts, *, inherits: str
+    ) -> None:
         edit: EditInstance = {
             "address": self._address,
             "identity": state.uuid,
@@ -321,9 +333,9 @@ class Rejoin:
             # Update the record only if the role is unchanged, because `kingbus instance seed` may
             # have begun meanwhile.
             edit["if_role"] = entry.role
-        self._edit(edit)
+        self._update_instance_record(edit)
 
-    def _edit(self, edit: EditInstance) -> None:
+    def _update_instance_record(self, edit: EditInstance) -> None:
         try:
             self._member.api.put_instances(edit, channel=self._options.channel)
         except AdminApiError as error:
@@ -333,9 +345,9 @@ class Rejoin:
             if self._options.adds or error.status != HTTPStatus.SERVICE_UNAVAILABLE:
                 raise
 
-    def _fence_and_remove_extra_gtids(self, before: Facts) -> None:
+    def _fence_and_remove_extra_gtids(self, before: DatabaseServerFacts) -> None:
         """Make the server read-only, and rewind or refuse any transactions that only it has."""
-        if not (self._options.rewinds or self._keeps_own):
+        if not (self._options.undo_unreplicated or self._keeps_own):
             self._refuse_own_transactions(before)
         state = _fence_persistently(self._old)
         # Report the server's last restart to the relay before any transaction is undone. The undo
@@ -346,36 +358,36 @@ class Rejoin:
                 f"an administrator was writing at {self._address}, which read_only does not "
                 "prevent on MariaDB"
             )
-        if self._options.rewinds:
-            if rewind.is_pending(self._server):
+        if self._options.undo_unreplicated:
+            if rewind.has_unfinished_rewind(self._server):
                 check(state, rights.REWIND_PRIVILEGES)
-                if rewind.finish(self._old):
+                if rewind.finish_interrupted_rewind(self._old):
                     self._report(f"finished an interrupted rewind at {self._address}")
-            if (split := self._find_unreplicated_gtids(state)).own:
+            if (split := self._find_unreplicated_gtids(state)).unreplicated_gtids:
                 self._undo_unreplicated_changes(before, split)
 
-    def _report_restart_to_relay(self, state: Facts) -> None:
+    def _report_restart_to_relay(self, state: DatabaseServerFacts) -> None:
         """Report the server's last restart to the relay, and warn if a crash may have cost the
         server rows.
         """
         suspect = sightings.report_server_start(
             self._member, self._options.channel, self._server, state
         )
-        if suspect and not self._options.is_seeded:
-            entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
+        if suspect and not self._options.has_fresh_copy:
+            entry = DatabaseInstance(address=self._address, identity=state.uuid, suspect=suspect)
             _, reason, hint = describe_possible_row_loss(entry)
             self.notes.append(
                 f"{reason}. No failover guard will promote this server until you {hint}"
             )
 
-    def _attach_server_to_relay(self, entry: Instance, before: Facts) -> None:
+    def _attach_server_to_relay(self, entry: DatabaseInstance, before: DatabaseServerFacts) -> None:
         # Make the server read-only once more. MariaDB lets administrators write despite
         # `read_only`, so new commits may be waiting for semi-sync, and switching semi-sync off
         # would confirm them.
-        state = self._old.shut()
+        state = self._old.force_read_only()
         self._check_no_own_transactions(state)
         # Switch semi-sync off, and remove its persisted settings too.
-        self._server.perform(statements.disable_semi_sync_statements(state))
+        self._server.execute_statements(statements.disable_semi_sync_statements(state))
         self._old.unlock()
         if state.semi_sync is not None and state.semi_sync.is_enabled:
             self._report(f"switched semi-sync off at {self._address}")
@@ -389,7 +401,7 @@ class Rejoin:
         self._report(f"{self._address} is a read-only replica")
         self.notes += configuration_notes(state)
 
-    def _disable_events(self, state: Facts) -> None:
+    def _disable_events(self, state: DatabaseServerFacts) -> None:
         """Disable the scheduled events of a MySQL server.
 
         MySQL would run them whenever `super_read_only` is off for a moment.
@@ -399,79 +411,90 @@ class Rejoin:
         )
         if schedule is None or not schedule.events:
             return
-        with rewind.alone(self._old) as server:
-            failures = list(events.disable(server, state))
+        with rewind.exclusive_unlogged_session(self._old) as server:
+            failures = list(events.disable_scheduled_events(server, state))
         self.notes += failures
         if not failures:
-            self._report(f"disabled at {self._address}: the events {events.named(schedule.events)}")
+            self._report(
+                f"disabled at {self._address}: the events "
+                f"{events.format_event_names(schedule.events)}"
+            )
 
-    def _find_unreplicated_gtids(self, state: Facts) -> GtidSplit:
-        split = self._comparison.split(self._server, state)
+    def _find_unreplicated_gtids(self, state: DatabaseServerFacts) -> GtidSplit:
+        split = self._comparison.split_shared_and_unreplicated(self._server, state)
         # Skip the history check for a fresh copy, because the relay may still remember the server's
         # history from before the copy.
-        if not self._options.is_seeded:
+        if not self._options.has_fresh_copy:
             self._comparison.check_history(self._server, state, split)
         return split
 
-    def _check_no_own_transactions(self, state: Facts) -> None:
-        if not self._keeps_own and (own := self._comparison.split(self._server, state).own):
+    def _check_no_own_transactions(self, state: DatabaseServerFacts) -> None:
+        if not self._keeps_own and (
+            own := self._comparison.split_shared_and_unreplicated(
+                self._server, state
+            ).unreplicated_gtids
+        ):
             raise OwnTransactionsError(
                 f"{self._address} is read-only now, but has just been "
                 f"written to: {abbreviate_gtid_set(own)}",
                 hint=f"to undo those writes on that server, run: {self._again} --rewind",
             )
 
-    def _refuse_own_transactions(self, state: Facts) -> None:
-        if rewind.is_pending(self._server):
+    def _refuse_own_transactions(self, state: DatabaseServerFacts) -> None:
+        if rewind.has_unfinished_rewind(self._server):
             raise OwnTransactionsError(
                 f"a rewind of {self._address} was interrupted before its unreplicated "
                 "transactions were fully undone",
                 hint=f"finish it: {self._again} --rewind",
             )
-        if not (split := self._find_unreplicated_gtids(state)).own:
+        if not (split := self._find_unreplicated_gtids(state)).unreplicated_gtids:
             return
         with suppress(ServerError), tempfile.TemporaryFile() as spool:
-            log = own_log.read(self._server, split, self._options.save_to, spool)
+            log = own_log.read_unreplicated_transactions(
+                self._server, split, self._options.save_to, spool
+            )
             self._report_unreplicated_changes(log, split)
-            if log.inexact and self._options.adds:
-                raise InexactRewindError(log.inexact)
+            if log.why_not_undoable and self._options.adds:
+                raise InexactRewindError(log.why_not_undoable)
         hint = f"take them back there: {self._again} --rewind"
         if state.is_writable:
             stop = self._options.account.command("fence", self._address)
             hint += f"; or only stop its writes: {stop}"
         raise OwnTransactionsError(
             f"{self._address} has transactions that no replica "
-            f"has: {abbreviate_gtid_set(split.own)}. "
+            f"has: {abbreviate_gtid_set(split.unreplicated_gtids)}. "
             "Nothing was changed",
             hint=hint,
         )
 
     def _report_unreplicated_changes(self, log: UnreplicatedLog, split: GtidSplit) -> None:
-        self._report(f"only {self._address} has {abbreviate_gtid_set(split.own)}")
+        self._report(f"only {self._address} has {abbreviate_gtid_set(split.unreplicated_gtids)}")
         # Give the counts as lower bounds if reading stopped at a transaction that cannot be undone.
-        least = "at least " if log.inexact else ""
-        for table, use in list(log.mistake.uses.items())[:_REPORTED_TABLES_MAX]:
-            count = least + counted(len(use.gtids), "transaction")
+        least = "at least " if log.why_not_undoable else ""
+        for table, use in list(log.changes_to_undo.uses.items())[:_REPORTED_TABLES_MAX]:
+            count = least + format_count_with_noun(len(use.gtids), "transaction")
             self._report(
                 f"  {escape_and_truncate(str(table), 140)}: "
                 f"{', '.join(sorted(use.kinds))} in {count}"
             )
-        if log.inexact:
-            self._report(f"  they cannot be taken back: {log.inexact}")
+        if log.why_not_undoable:
+            self._report(f"  they cannot be taken back: {log.why_not_undoable}")
         reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
         self._report(
             f"saved the unreplicated transactions to a file; to see their rows: {reader} -v "
             f"{quote_shell_word(log.file)}"
         )
 
-    def _undo_unreplicated_changes(self, before: Facts, split: GtidSplit) -> None:
+    def _undo_unreplicated_changes(self, before: DatabaseServerFacts, split: GtidSplit) -> None:
         check(look(self._server), rights.REWIND_PRIVILEGES)
         if running := [link for link in before.links if not link.is_stopped]:
-            self._server.perform(statements.stop_statements(before.dialect, running))
+            self._server.execute_statements(statements.stop_statements(before.dialect, running))
             split = self._find_unreplicated_gtids(before)
         with tempfile.TemporaryFile() as spool:
             try:
-                log = own_log.read(self._server, split, self._options.save_to, spool)
+                log = own_log.read_unreplicated_transactions(
+                    self._server, split, self._options.save_to, spool
+                )
             except ServerRefusedError as error:
                 raise InexactRewindError(
                     f"the server's binary log cannot be read: {error}"
@@ -479,9 +502,9 @@ class Rejoin:
             self._report_unreplicated_changes(log, split)
             if self._options.only_unconfirmed:
                 self._check_no_commit_was_confirmed(log, before)
-            if log.inexact:
-                raise InexactRewindError(log.inexact)
-            rows = rewind.rewind(self._options.account, self._old, split, log.mistake)
+            if log.why_not_undoable:
+                raise InexactRewindError(log.why_not_undoable)
+            rows = rewind.rewind(self._options.account, self._old, split, log.changes_to_undo)
         self._report(
             f"undid the unreplicated transactions (took them back) at {self._address}: "
             f"{format_row_count(rows)}"
@@ -495,7 +518,7 @@ class Rejoin:
         body: Rewound = {
             "address": self._address,
             "transactions": log.gtids.count(),
-            "gtids": escape_and_truncate(str(split.own), 300),
+            "gtids": escape_and_truncate(str(split.unreplicated_gtids), 300),
             "file": escape_and_truncate(str(Path(log.file).absolute()), 300),
         }
         # Ignore errors, because a node of version 0.4.0 lacks this API route.
@@ -504,12 +527,16 @@ class Rejoin:
                 body, channel=self._options.channel, seconds=JOURNAL_REQUEST_SECONDS_MAX
             )
 
-    def _check_no_commit_was_confirmed(self, log: UnreplicatedLog, before: Facts) -> None:
+    def _check_no_commit_was_confirmed(
+        self, log: UnreplicatedLog, before: DatabaseServerFacts
+    ) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         losses = {old["server_uuid"]: old.get("lost_at") for old in status.get("retired", ())}
         lost = losses.get(before.uuid)
         lost_at = datetime.fromisoformat(lost).timestamp() if lost else 0.0
-        why = next(confirmation.doubts(log.runs.all, before, lost_at=lost_at), "")
+        why = next(
+            confirmation.reasons_commits_may_be_confirmed(log.runs.all, before, lost_at=lost_at), ""
+        )
         if count_gtids_of_other_servers(before.uuid, log.gtids):
             why = "another server wrote these transactions"
         if why:

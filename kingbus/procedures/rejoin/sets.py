@@ -5,25 +5,27 @@ that only it has. This module does no I/O.
 from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, split_domain_server_key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GtidSplit:
-    """A former source's GTIDs: `kept` are shared with the relay or source, and `own` exist only on
-    this server.
+    """A former source's GTIDs: `shared_gtids` are shared with the relay or source, and
+    `unreplicated_gtids` exist only on this server.
 
-    For MariaDB, `kept` has each server id's sequence numbers from 1, like a parsed
+    For MariaDB, `shared_gtids` has each server id's sequence numbers from 1, like a parsed
     `gtid_binlog_state`.
     """
 
-    kept: GtidSet
-    own: GtidSet
+    shared_gtids: GtidSet
+    unreplicated_gtids: GtidSet
 
 
 def split_mysql_gtids(executed: GtidSet, had: GtidSet) -> GtidSplit:
     """Split a MySQL server's GTID set. `had` are the GTIDs that the relay and the source have."""
-    return GtidSplit(kept=executed.intersect(had), own=executed.subtract(had))
+    return GtidSplit(
+        shared_gtids=executed.intersect(had), unreplicated_gtids=executed.subtract(had)
+    )
 
 
 def split_mariadb_gtids(
@@ -39,13 +41,16 @@ def split_mariadb_gtids(
     for key, _, _, last in state.runs():
         if key in ends:
             kept.add(key, "", 1, min(last, ends[key]))
-    shared, unknown = Position.of(kept), Position.of(purged)
+    shared, unknown = (
+        MariadbGtidPosition.from_gtid_set(kept),
+        MariadbGtidPosition.from_gtid_set(purged),
+    )
     for key, _, _, last in state.runs():
         if last <= ends.get(key, 0):
             continue
-        if last > shared.end_of(key):
-            own.add(key, "", shared.end_of(key) + 1, last)
-        elif last > unknown.end_of(key) or (
+        if last > shared.sequence_in_domain(key):
+            own.add(key, "", shared.sequence_in_domain(key) + 1, last)
+        elif last > unknown.sequence_in_domain(key) or (
             split_domain_server_key(key)[1] == server_id and key in ends
         ):
             # This MariaDB transaction exists only on the former source: the relay has the same
@@ -55,7 +60,7 @@ def split_mariadb_gtids(
             # These MariaDB transactions are older than the oldest binlog file of the relay, so they
             # cannot be checked. Assume that they were replicated.
             kept.add(key, "", 1, last)
-    return GtidSplit(kept=kept, own=own)
+    return GtidSplit(shared_gtids=kept, unreplicated_gtids=own)
 
 
 def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb: bool) -> bool:
@@ -65,10 +70,13 @@ def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb:
     `logged` is the server's current GTID state. It must either be the state from before the undo,
     or be empty because the binary log was already reset.
     """
-    whole = split.kept.union(split.own)
+    whole = split.shared_gtids.union(split.unreplicated_gtids)
     # On MariaDB, accept a subset of the domains, because some may appear only in gtid_slave_pos.
     if is_mariadb:
-        return Position.of(logged).last.items() <= Position.of(whole).last.items()
+        return (
+            MariadbGtidPosition.from_gtid_set(logged).last.items()
+            <= MariadbGtidPosition.from_gtid_set(whole).last.items()
+        )
     return not logged or logged == whole
 
 

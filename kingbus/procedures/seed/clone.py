@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.inputs.addresses import Address
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.texts import quote_sql_identifier
 
 COPY_SECONDS_MAX: Final = 7 * 86400.0
@@ -21,7 +21,7 @@ _CLONE_PLUGIN_LIBRARY: Final = {"clone": "mysql_clone.so"}
 _ER_RESTART_SERVER_FAILED: Final = 3707
 
 
-def is_running(server: Server) -> bool:
+def is_clone_running(server: Server) -> bool:
     """Return whether a clone into this server is running. A clone continues even after its client
     has disconnected.
     """
@@ -29,7 +29,7 @@ def is_running(server: Server) -> bool:
 
 
 def _bytes_received(server: Server) -> int:
-    return int(server.named("STATUS LIKE 'Bytes_received'")["bytes_received"])
+    return int(server.show_global_values("STATUS LIKE 'Bytes_received'")["bytes_received"])
 
 
 def _describe_clone_progress(server: Server, received_before: int) -> str:
@@ -42,7 +42,7 @@ def _describe_clone_progress(server: Server, received_before: int) -> str:
     return f"copied {(_bytes_received(server) - received_before) / 1e6:,.0f} MB"
 
 
-def install(
+def install_clone_plugins(
     server: Server, report: Callable[[str], None], *, like: Server | None = None
 ) -> list[str]:
     """Install the clone plugin, or all plugins of the donor `like` if that is given. Return the
@@ -83,7 +83,7 @@ def _run_plugin_statement(server: Server, change: str) -> None:
             server.ask("SET GLOBAL super_read_only = @@GLOBAL.read_only")
 
 
-def statement(donor: str, account: Account) -> str:
+def build_clone_statement(donor: str, account: OperatorAccount) -> str:
     """Build the statement that clones a donor. It contains the password."""
     at = Address.parse(donor)
     return (
@@ -92,7 +92,9 @@ def statement(donor: str, account: Account) -> str:
     )
 
 
-def copy(server: Server, donor: str, account: Account, report: Callable[[str], None]) -> bool:
+def clone_from_donor(
+    server: Server, donor: str, account: OperatorAccount, report: Callable[[str], None]
+) -> bool:
     """Run CLONE INSTANCE at the server, and report its progress.
 
     Returns True if the clone finished and the server is restarting, and False if the connection was
@@ -100,8 +102,10 @@ def copy(server: Server, donor: str, account: Account, report: Callable[[str], N
     """
     before, pause = _bytes_received(server), 1.0
     server.ask(f"SET GLOBAL clone_valid_donor_list = {quoted(donor)}")
-    with closing(server.twin()) as watcher, ThreadPoolExecutor(1) as thread:
-        cloning = thread.submit(server.ask, statement(donor, account), seconds=COPY_SECONDS_MAX)
+    with closing(server.create_second_connection()) as watcher, ThreadPoolExecutor(1) as thread:
+        cloning = thread.submit(
+            server.ask, build_clone_statement(donor, account), seconds=COPY_SECONDS_MAX
+        )
         try:
             while not wait([cloning], timeout=pause).done:
                 pause = min(2 * pause, PROGRESS_INTERVAL_SECONDS_MAX)

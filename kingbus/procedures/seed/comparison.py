@@ -4,16 +4,20 @@ from collections.abc import Callable
 from contextlib import closing
 
 from kingbus.procedures import contents
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.catching_up import catch_up
 from kingbus.servers.look import look
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.texts import escape_and_truncate
 
 
 def describe_missing_tables(
-    member: Member, channel: str, account: Account, replica: Server, report: Callable[[str], None]
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    replica: Server,
+    report: Callable[[str], None],
 ) -> str:
     """Return the names of the source's tables that are missing or empty at a replica, or "" if
     there are none.
@@ -21,8 +25,8 @@ def describe_missing_tables(
     A replica that seems to lack tables is first given time to catch up. Raises KingbusError.
     """
     address = get_source_address(member.api.get_binlog_syncer_status(channel=channel))
-    with closing(account.at(address, login_seconds=3.0)) as source:
-        if not (suspected := contents.suspects(replica, source)):
+    with closing(account.create_server_connection(address, login_seconds=3.0)) as source:
+        if not (suspected := contents.find_possibly_missing_tables(replica, source)):
             return ""
         catch_up(member, replica, look(source).executed, report)
         # Reconnect to the source, because the wait may have exceeded its wait_timeout.

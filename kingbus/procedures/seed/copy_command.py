@@ -20,7 +20,7 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from kingbus.texts import escape_and_truncate
 
 SEED_CHECK_MARKER_LINE: Final = b"# kingbus: supports SEED_CHECK"
@@ -33,7 +33,7 @@ _NOTHING_CHANGED_HINT: Final = "nothing was changed; fix the cause, and run the 
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Program:
+class ShellCommandProgram:
     """The program that a command begins with, and the PATH in which the shell searches for it."""
 
     name: str
@@ -47,7 +47,7 @@ class Program:
         return shutil.which(self.name, path=self.search_path)
 
 
-def find_first_program(command: str) -> Program | None:
+def find_first_program(command: str) -> ShellCommandProgram | None:
     """Find the first program of a shell command, skipping variable assignments, `env` and a shell.
     Return None if only running the command could tell.
     """
@@ -69,7 +69,9 @@ def find_first_program(command: str) -> Program | None:
     # Give up if the name is not a plain word, or if the command defines a shell function.
     if not _PLAIN_PROGRAM_NAME_PATTERN.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):
         return None
-    return Program(name=name, search_path=search_path, is_shell_argument=is_shell_argument)
+    return ShellCommandProgram(
+        name=name, search_path=search_path, is_shell_argument=is_shell_argument
+    )
 
 
 def supports_seed_check(command: str) -> bool:
@@ -104,7 +106,9 @@ def check_command_can_start(command: str) -> None:
         )
 
 
-def build_command_environment(account: Account, *, donor: str, target: str) -> dict[str, str]:
+def build_command_environment(
+    account: OperatorAccount, *, donor: str, target: str
+) -> dict[str, str]:
     """Build the environment variables for the copy command of `kingbus instance seed --with`. They
     give the command the addresses of the servers to copy from and to, and the operator's database
     user and password.
@@ -120,7 +124,7 @@ def build_command_environment(account: Account, *, donor: str, target: str) -> d
     }
 
 
-def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
+def run_script_preflight_checks(command: str, environment: Mapping[str, str]) -> None:
     """Run the script with `SEED_CHECK=1` if it supports that. Raises KingbusError if its checks
     fail.
     """

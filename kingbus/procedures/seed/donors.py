@@ -13,24 +13,36 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures import roles
-from kingbus.procedures.loop import DeadlinePassedError, Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.seed.comparison import describe_missing_tables
 from kingbus.procedures.semi_sync import get_source_address, is_source
 from kingbus.procedures.shared import sightings
 from kingbus.servers.errors import ServerError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
-from kingbus.servers.server import Account, Server
-from kingbus.source.choice.fitness import Flaw, Judgement, judge
+from kingbus.servers.server import OperatorAccount, Server
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    PromotionObstacleKind,
+    assess_promotion_fitness,
+)
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE, Instance
+from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE, DatabaseInstance
 
-_FLAWS_IRRELEVANT_TO_DONORS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
+_FLAWS_IRRELEVANT_TO_DONORS: Final = (
+    PromotionObstacleKind.PRIVILEGES,
+    PromotionObstacleKind.PLUGIN,
+    PromotionObstacleKind.UNSUPPORTED,
+)
 """The problems, such as missing privileges, that keep a replica from being promoted but say nothing
 about its data. `kingbus instance seed` may still copy from such a replica.
 """
-_FLAWS_ALLOWED_IF_NAMED: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
+_FLAWS_ALLOWED_IF_NAMED: Final = (
+    PromotionObstacleKind.NOT_PERMITTED,
+    PromotionObstacleKind.SUSPECT,
+    PromotionObstacleKind.RESTORED,
+)
 """The problems that keep a server from being chosen automatically as the origin of a copy. An
 operator may still name such a server with `--from`.
 """
@@ -41,13 +53,13 @@ _STALL_SECONDS_MAX: Final = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Donor:
-    """The server from which `kingbus instance seed` copies the data. `suspect` says why that
+    """The server from which `kingbus instance seed` copies the data. `suspect_reason` says why that
     server's rows may differ from the source's, or is empty. A copy of a suspect server is marked as
     suspect too.
     """
 
-    facts: Facts
-    suspect: str
+    facts: DatabaseServerFacts
+    suspect_reason: str
 
 
 class DonorChooser:
@@ -58,11 +70,11 @@ class DonorChooser:
 
     def __init__(
         self,
-        member: Member,
+        member: ClusterConnection,
         channel: str,
-        account: Account,
-        target: Instance,
-        check: Callable[[Server, Facts], None],
+        account: OperatorAccount,
+        target: DatabaseInstance,
+        check: Callable[[Server, DatabaseServerFacts], None],
     ) -> None:
         self._member = member
         self._channel = channel
@@ -78,7 +90,9 @@ class DonorChooser:
         """
         # Try the replicas in reverse order of recording. A failover prefers the first recorded
         # replica, so that replica should be spared the load of the copy.
-        for entry in () if named else reversed(roles.entries(self._member, self._channel)):
+        for entry in (
+            () if named else reversed(roles.fetch_recorded_servers(self._member, self._channel))
+        ):
             if entry.role == ROLE_REPLICA and entry.address != self._target.address:
                 try:
                     return self._check_donor(entry, report, is_named=False)
@@ -89,9 +103,11 @@ class DonorChooser:
         return self._check_donor(entry, report, is_named=bool(named))
 
     def _check_donor(
-        self, entry: Instance, report: Callable[[str], None], *, is_named: bool
+        self, entry: DatabaseInstance, report: Callable[[str], None], *, is_named: bool
     ) -> Donor:
-        with closing(self._account.at(entry.address, login_seconds=5.0)) as server:
+        with closing(
+            self._account.create_server_connection(entry.address, login_seconds=5.0)
+        ) as server:
             facts = look(server)
             if facts.uuid == self._target.identity:
                 raise KingbusError(f"{self._target.address} cannot be copied from itself")
@@ -131,7 +147,7 @@ class DonorChooser:
                 )
 
     def _check_transactions(
-        self, facts: Facts, report: Callable[[str], None], *, is_the_source: bool
+        self, facts: DatabaseServerFacts, report: Callable[[str], None], *, is_the_source: bool
     ) -> None:
         """Refuse a donor if a copy of it could not continue replicating from the relay."""
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
@@ -141,9 +157,9 @@ class DonorChooser:
             # Require the donor to have the target's own transactions, because a replica skips
             # events with its own server id.
             needed = select_gtids_written_by(self._target.identity, relayed)
-            if facts.lacks(GtidSet.parse(self._status["purged_gtid_set"])):
+            if facts.missing_gtids(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
-        if facts.lacks(needed):
+        if facts.missing_gtids(needed):
             raise KingbusError(
                 f"{facts.address} lacks transactions that a copy of it would need and could not "
                 "get by replication"
@@ -151,12 +167,14 @@ class DonorChooser:
         if is_the_source:
             self._wait_for_relay_to_catch_up(facts, report)
 
-    def _wait_for_relay_to_catch_up(self, source: Facts, report: Callable[[str], None]) -> None:
+    def _wait_for_relay_to_catch_up(
+        self, source: DatabaseServerFacts, report: Callable[[str], None]
+    ) -> None:
         """Before copying from the source, wait until the relay has received all transactions in the
         source's binary log. Raises KingbusError if the relay receives nothing for
         `_STALL_SECONDS_MAX`.
         """
-        loop, last = Loop(self._member, _STALL_SECONDS_MAX, report, quiet=2.0), ""
+        loop, last = PollingLoop(self._member, _STALL_SECONDS_MAX, report, quiet=2.0), ""
         logged = source.executed.subtract(source.purged)
 
         def turn() -> str | None:
@@ -165,7 +183,7 @@ class DonorChooser:
             if status["executed_gtid_set"] != last:
                 last = status["executed_gtid_set"]
                 loop.grant(_STALL_SECONDS_MAX)
-            if replace(source, executed=GtidSet.parse(last)).lacks(logged):
+            if replace(source, executed=GtidSet.parse(last)).missing_gtids(logged):
                 return f"the relay lacks transactions of {source.address}"
             return None
 
@@ -177,7 +195,9 @@ class DonorChooser:
                 hint="kingbus status",
             ) from error
 
-    def _check_donor_is_promotable(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
+    def _check_donor_is_promotable(
+        self, entry: DatabaseInstance, facts: DatabaseServerFacts, *, is_named: bool
+    ) -> None:
         """Raise KingbusError if the replica to copy from has a problem that would keep it from
         becoming the source, because the copy would have the same problem. Some problems are
         accepted if the operator named the replica (`is_named`).
@@ -191,7 +211,9 @@ class DonorChooser:
         )
         ours = frozenset(link.address for link in facts.links)
         waived = _FLAWS_IRRELEVANT_TO_DONORS + (_FLAWS_ALLOWED_IF_NAMED if is_named else ())
-        found = judge(entry, facts, Judgement.of(row), ours=ours, waived=waived)
+        found = assess_promotion_fitness(
+            entry, facts, PromotionAssessment.from_candidate_data(row), ours=ours, waived=waived
+        )
         if not found.is_promotable and found.verdict != "source":
             raise KingbusError(
                 found.reason,

@@ -12,7 +12,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.contents import list_user_tables
 from kingbus.procedures.seed import rights
 from kingbus.procedures.seed.clone import COPY_COMMAND_HINT
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import Server
 from kingbus.texts import escape_and_truncate
 
@@ -59,7 +59,9 @@ because SQL cannot easily evaluate it.
 _QUERY_SECONDS_MAX: Final = 120.0
 
 
-def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
+def check_clone_prerequisites(
+    server: Server, target: DatabaseServerFacts, donor: Server, facts: DatabaseServerFacts
+) -> None:
     """Raise KingbusError unless a clone of the donor would be complete, would start, and would
     accept this command's login.
     """
@@ -74,7 +76,7 @@ def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
             f"CLONE cannot use an IPv6 address such as {donor.address}",
             hint="name the donor by a host name or an IPv4 address, with --from",
         )
-    donor.require(rights.CLONE_PRIVILEGES)
+    donor.require_privileges(rights.CLONE_PRIVILEGES)
     if left := [
         str(table)
         for table, engine in list_user_tables(donor).items()

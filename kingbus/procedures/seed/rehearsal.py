@@ -15,7 +15,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.seed import clone, prerequisites
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 
 _IMPOSSIBLE_DIRECTORY: Final = "/dev/null/kingbus"
 _CANNOT_CREATE_DIRECTORY: Final = 1006
@@ -30,7 +30,9 @@ class CloneDryRun:
     removed again.
     """
 
-    def __init__(self, server: Server, account: Account, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, server: Server, account: OperatorAccount, report: Callable[[str], None]
+    ) -> None:
         self._server = server
         self._account = account
         self._report = report
@@ -51,15 +53,15 @@ class CloneDryRun:
     def run(self, donor: Server) -> None:
         """Raise KingbusError if the server could not begin to clone this donor."""
         server, report = self._server, self._report
-        self._installed += clone.install(server, report)
+        self._installed += clone.install_clone_plugins(server, report)
         # Install the clone plugin at the donor. It is never removed there, since another recipient
         # may be using it.
-        clone.install(donor, report)
+        clone.install_clone_plugins(donor, report)
         refusal = self._attempt_trial_clone(donor)
         if refusal and refusal.code == _MISSING_PLUGIN_ERROR_CODE:
             # Install the donor's plugins and retry. Early MySQL releases need them installed, while
             # later ones need only their files.
-            self._installed += clone.install(server, report, like=donor)
+            self._installed += clone.install_clone_plugins(server, report, like=donor)
             refusal = self._attempt_trial_clone(donor)
         if refusal:
             raise KingbusError(
@@ -74,12 +76,12 @@ class CloneDryRun:
         """
         server = self._server
         # The comment tells `clone.is_running` that this clone replaces nothing.
-        statement = f"/* rehearsal */ {clone.statement(donor.address, self._account)}"
+        statement = f"/* rehearsal */ {clone.build_clone_statement(donor.address, self._account)}"
         statement += f" DATA DIRECTORY = {quoted(_IMPOSSIBLE_DIRECTORY)}"
         if prerequisites.has_encrypted_data(donor):
             statement += " REQUIRE SSL"
         allowed = server.rows("SELECT @@GLOBAL.clone_valid_donor_list")[0][0]
-        with closing(server.twin()) as session:
+        with closing(server.create_second_connection()) as session:
             session_id = int(session.rows("SELECT CONNECTION_ID()")[0][0])
             server.rows("SET @@GLOBAL.clone_valid_donor_list = %s", (donor.address,))
             try:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.servers.privileges import PrivilegeNeed, PrivilegeNeeds
 
-ALWAYS: Final[PrivilegeNeeds] = (
+REQUIRED_SEED_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="see all tables and sessions", both=("SELECT", "PROCESS")),
 )
 CLONE_PRIVILEGES: Final[PrivilegeNeeds] = (
@@ -27,4 +27,4 @@ it, such transactions block the copy.
 BACKUP_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
 )
-SOMETIMES: Final = XA_ROLLBACK_PRIVILEGES + CLONE_PRIVILEGES + BACKUP_PRIVILEGES
+OPTIONAL_SEED_PRIVILEGES: Final = XA_ROLLBACK_PRIVILEGES + CLONE_PRIVILEGES + BACKUP_PRIVILEGES

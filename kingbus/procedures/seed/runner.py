@@ -18,23 +18,27 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
 from kingbus.procedures.contents import list_user_tables
-from kingbus.procedures.loop import DeadlinePassedError, Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import DeadlinePassedError, PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
 from kingbus.procedures.seed.comparison import describe_missing_tables
 from kingbus.procedures.seed.donors import DonorChooser
 from kingbus.procedures.seed.rehearsal import CloneDryRun
-from kingbus.procedures.shared.next_source import Request
-from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.next_source import FailoverRequest
+from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import PrivilegeNeeds
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.source.choice.fitness import channel_connects_to
-from kingbus.state.instances import ROLE_SEEDING, Instance
+from kingbus.state.instances import ROLE_SEEDING, DatabaseInstance
 from kingbus.statements.statement import Table
-from kingbus.texts import escape_and_truncate, instance_seed_command, instance_verify_command
+from kingbus.texts import (
+    escape_and_truncate,
+    format_instance_seed_command,
+    format_instance_verify_command,
+)
 
 SEED_LOCK_NAME: Final = "kingbus_seed"
 SERVER_START_SECONDS_MAX: Final = 900.0
@@ -46,21 +50,21 @@ _RETRY_HINT: Final = "fix the cause, and run the command again"
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeedOptions:
     """The options of `kingbus instance seed`, which replaces a server's data with a copy of another
-    server's. `command` is a shell command that copies instead of CLONE. `needs` are the privileges
-    that are needed afterwards to make the server a replica.
+    server's. `command` is a shell command that copies instead of CLONE. `replication_privileges`
+    are the privileges that are needed afterwards to make the server a replica.
     """
 
     address: str
-    account: Account
+    account: OperatorAccount
     channel: str = ""
     donor: str = ""
     command: str = ""
-    erases: bool = False
+    may_erase_tables: bool = False
     may_promote: bool = True
-    needs: PrivilegeNeeds = ()
+    replication_privileges: PrivilegeNeeds = ()
 
 
-class Seed:
+class ServerSeeder:
     """One run of `kingbus instance seed`, which leaves the server ready to be attached. All methods
     block.
 
@@ -70,7 +74,7 @@ class Seed:
 
     def __init__(
         self,
-        member: Member,
+        member: ClusterConnection,
         options: SeedOptions,
         report: Callable[[str], None],
         *,
@@ -92,7 +96,9 @@ class Seed:
         self._isolate = isolate
         self._prove_relay = prove_relay
         self._address = options.address
-        self._server = options.account.at(options.address, login_seconds=5.0, seconds=60.0)
+        self._server = options.account.create_server_connection(
+            options.address, login_seconds=5.0, seconds=60.0
+        )
 
     def run(self) -> None:
         """Copy the data, and leave the server read-only and without replication channels. Raises
@@ -108,7 +114,7 @@ class Seed:
         # Remove the replication channels that the copy may have inherited from the donor.
         self._isolate(identity)
 
-    def judge_copy(self, copy: Server) -> str:
+    def find_reason_copy_is_suspect(self, copy: Server) -> str:
         """Compare the finished copy's tables with the source's. Return why the copy's data may be
         wrong, or "" if there is no such reason.
         """
@@ -139,14 +145,14 @@ class Seed:
             return
         text = f"{address} replicates, but is suspect, so no guard promotes it: {entry.suspect}"
         if self._lacking and entry.may_promote:
-            hint = f"copy all tables: {instance_seed_command(address, user)}"
+            hint = f"copy all tables: {format_instance_seed_command(address, user)}"
             raise KingbusError(text, hint=hint)
-        self.notes.append(f"{text}. To compare its rows: {instance_verify_command(address)}")
+        self.notes.append(f"{text}. To compare its rows: {format_instance_verify_command(address)}")
 
     # The following methods copy the data, either with MySQL's clone plugin or with the shell
     # command of `--with`.
 
-    def _copy_with_clone_plugin(self, entry: Instance) -> None:
+    def _copy_with_clone_plugin(self, entry: DatabaseInstance) -> None:
         server, account = self._server, self._options.account
         facts = self._wait_until_server_is_up() if entry.role == ROLE_SEEDING else look(server)
         self._check_target_may_be_erased(entry, facts)
@@ -162,13 +168,13 @@ class Seed:
             return
         with CloneDryRun(server, account, self._report) as rehearsal:
 
-            def check_donor(other: Server, found: Facts) -> None:
+            def check_donor(other: Server, found: DatabaseServerFacts) -> None:
                 self._check_donor_privileges(other, found)
-                prerequisites.check(server, facts, other, found)
+                prerequisites.check_clone_prerequisites(server, facts, other, found)
                 rehearsal.run(other)
 
             donor = self._choose_donor(entry, facts.uuid, check_donor)
-            with closing(account.at(donor.address)) as other:
+            with closing(account.create_server_connection(donor.address)) as other:
                 tables = list_user_tables(other)
             self._prove_relay()
         self._prepare_target_for_copy(entry, facts)
@@ -182,15 +188,17 @@ class Seed:
             )
         self._report(f"cloning {donor.address} to {self._address}")
         try:
-            restarts = clone.copy(server, donor.address, account, self._report)
+            restarts = clone.clone_from_donor(server, donor.address, account, self._report)
         except ServerRefusedError as error:
             raise KingbusError(f"the clone has failed: {error}", hint=_RETRY_HINT) from error
         now = self._wait_until_server_is_up(ended=facts.started if restarts else 0)
-        if now.started == facts.started or now.lacks(donor.executed):
+        if now.started == facts.started or now.missing_gtids(donor.executed):
             raise KingbusError(f"the clone was interrupted at {self._address}", hint=_RETRY_HINT)
         self._check_copy(now, donor, tables)
 
-    def _has_finished_earlier_clone(self, entry: Instance, facts: Facts) -> bool:
+    def _has_finished_earlier_clone(
+        self, entry: DatabaseInstance, facts: DatabaseServerFacts
+    ) -> bool:
         """Return whether an interrupted run has left a complete copy that can continue replicating
         from the relay.
         """
@@ -205,7 +213,7 @@ class Seed:
         purged = GtidSet.parse(status["purged_gtid_set"])
         return relayed.contains(facts.executed) and facts.executed.contains(purged)
 
-    def _copy_by_command(self, entry: Instance) -> None:
+    def _copy_by_command(self, entry: DatabaseInstance) -> None:
         command, account = self._options.command, self._options.account
         copy_command.check_command_can_start(command)
         facts = None
@@ -220,7 +228,7 @@ class Seed:
             self._check_target_may_be_erased(entry, facts)
         identity = entry.identity if facts is None else facts.uuid
         donor = self._choose_donor(entry, identity, self._check_donor_privileges)
-        with closing(account.at(donor.address)) as other:
+        with closing(account.create_server_connection(donor.address)) as other:
             tables = list_user_tables(other)
         environment = copy_command.build_command_environment(
             account, donor=donor.address, target=self._address
@@ -231,7 +239,7 @@ class Seed:
                     f"{self._address} ({facts.version}) cannot use the GTIDs of {donor.address} "
                     f"({donor.version}), because MySQL and MariaDB GTIDs are incompatible"
                 )
-            copy_command.run_own_checks(command, environment)
+            copy_command.run_script_preflight_checks(command, environment)
             self._prove_relay()
             self._prepare_target_for_copy(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
@@ -242,13 +250,15 @@ class Seed:
             )
         self._check_copy(self._wait_until_server_is_up(), donor, tables)
 
-    def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
+    def _check_copy(
+        self, facts: DatabaseServerFacts, donor: DatabaseServerFacts, tables: Mapping[Table, str]
+    ) -> None:
         """Refuse a copy that lacks the donor's GTIDs, or any of the `tables` that the donor had
         before the copy.
         """
-        lacks = str(facts.lacks(donor.executed))
+        lacks = str(facts.missing_gtids(donor.executed))
         if missing := tables.keys() - list_user_tables(self._server).keys():
-            with closing(self._options.account.at(donor.address)) as other:
+            with closing(self._options.account.create_server_connection(donor.address)) as other:
                 # Ignore tables that were dropped at the donor during the copy.
                 missing &= list_user_tables(other).keys()
             lacks = ", ".join(sorted(map(str, missing))) or lacks
@@ -259,7 +269,9 @@ class Seed:
 
     # The following steps are shared by both ways of copying, CLONE and `--with`.
 
-    def _check_target_may_be_erased(self, entry: Instance, facts: Facts) -> None:
+    def _check_target_may_be_erased(
+        self, entry: DatabaseInstance, facts: DatabaseServerFacts
+    ) -> None:
         """Refuse a server whose data must not be erased, or that could not become a replica. This
         method changes no data.
         """
@@ -268,8 +280,12 @@ class Seed:
         roles.check_not_source(status, facts)
         roles.check_not_in_replication_group(facts)
         clones = facts.dialect.can_clone and not options.command
-        server.require(options.needs + rights.ALWAYS + (rights.CLONE_PRIVILEGES if clones else ()))
-        if not (options.erases or _is_resuming_earlier_seed(entry, facts)) and (
+        server.require_privileges(
+            options.replication_privileges
+            + rights.REQUIRED_SEED_PRIVILEGES
+            + (rights.CLONE_PRIVILEGES if clones else ())
+        )
+        if not (options.may_erase_tables or _is_resuming_earlier_seed(entry, facts)) and (
             tables := list_user_tables(server)
         ):
             raise KingbusError(
@@ -297,26 +313,26 @@ class Seed:
         # Skip these checks when resuming an interrupted seed, because any clone or channel then
         # comes from that seed.
         if entry.role != ROLE_SEEDING:
-            if clone.is_running(server):
+            if clone.is_clone_running(server):
                 hint = "wait until it has ended"
                 raise KingbusError(f"a clone runs at {self._address}", hint=hint)
             self._check_channels(facts)
         self._acquire_seed_lock(facts)
 
-    def _check_channels(self, facts: Facts) -> None:
+    def _check_channels(self, facts: DatabaseServerFacts) -> None:
         """Raise KingbusError if the server to overwrite is replicating from a server other than the
         relay or its sources, because the copy would remove that replication channel.
 
         With `--erase`, a server's only channel may be removed, since the operator is then
         repurposing the server.
         """
-        if not facts.links or (self._options.erases and len(facts.links) == 1):
+        if not facts.links or (self._options.may_erase_tables and len(facts.links) == 1):
             return
-        request = Request(to=self._address, channel=self._options.channel)
-        relay, dialect = Relay(self._member, request).state(), facts.dialect
+        request = FailoverRequest(candidate_address=self._address, channel=self._options.channel)
+        relay, dialect = PromotionRelayClient(self._member, request).state(), facts.dialect
         for link in facts.links:
             if not (link.is_stopped or channel_connects_to(link, relay.own | relay.upstream)):
-                stop = dialect.stop
+                stop = dialect.stop_replica_statement
                 stop = (
                     dialect.statement_for_channel(stop, link.name) if dialect.has_channels else stop
                 )
@@ -327,29 +343,34 @@ class Seed:
                     f"{stop}",
                 )
 
-    def _check_donor_privileges(self, donor: Server, _: Facts) -> None:
+    def _check_donor_privileges(self, donor: Server, _: DatabaseServerFacts) -> None:
         """Check that the login has the privileges at the donor that it will need at the copy, which
         gets the donor's accounts.
         """
-        donor.require(self._options.needs + rights.ALWAYS)
+        donor.require_privileges(
+            self._options.replication_privileges + rights.REQUIRED_SEED_PRIVILEGES
+        )
 
     def _fetch_relay_addresses(self) -> set[str]:
         nodes = self._member.api.get_binlog_server_nodes(channel=self._options.channel)["nodes"]
         return {str(Address(host=node["host"], port=node["port"])) for node in nodes}
 
-    def _acquire_seed_lock(self, facts: Facts) -> None:
+    def _acquire_seed_lock(self, facts: DatabaseServerFacts) -> None:
         # Check that the address still leads to the same server, which can change behind a proxy.
         if look(self._server).uuid != facts.uuid:
             raise KingbusError(
                 f"{self._address} leads to another server now than when this command began"
             )
-        if not self._server.holds(SEED_LOCK_NAME, seconds=2):
+        if not self._server.acquire_named_lock(SEED_LOCK_NAME, seconds=2):
             raise KingbusError(f"another command is seeding {self._address}")
         self._server.ask(f"SET SESSION wait_timeout = {int(clone.COPY_SECONDS_MAX)}")
 
     def _choose_donor(
-        self, entry: Instance, identity: str, check: Callable[[Server, Facts], None]
-    ) -> Facts:
+        self,
+        entry: DatabaseInstance,
+        identity: str,
+        check: Callable[[Server, DatabaseServerFacts], None],
+    ) -> DatabaseServerFacts:
         """Choose the server to copy from, and remember whether its rows may be wrong, because the
         copy inherits that mark.
         """
@@ -357,17 +378,17 @@ class Seed:
         target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
         donors = DonorChooser(self._member, options.channel, options.account, target, check)
         donor = donors.choose(options.donor, self._report)
-        if donor.suspect:
-            self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect}"
+        if donor.suspect_reason:
+            self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect_reason}"
         return donor.facts
 
-    def _may_promote(self, entry: Instance) -> bool:
+    def _may_promote(self, entry: DatabaseInstance) -> bool:
         """Return whether the server may be promoted to source after its data has been copied. If
         the server was earlier added with `--no-promote`, that setting stays in force.
         """
         return self._options.may_promote and (entry.may_promote or not entry.identity)
 
-    def _prepare_target_for_copy(self, entry: Instance, facts: Facts) -> None:
+    def _prepare_target_for_copy(self, entry: DatabaseInstance, facts: DatabaseServerFacts) -> None:
         """Prepare the server to be overwritten by a copy. Record its role in the cluster as
         `seeding`, so that no failover uses it, let only administrators write to it, and delete its
         GTIDs.
@@ -400,24 +421,28 @@ class Seed:
         # Roll back prepared XA transactions, whose locks would block the removal of tables.
         for xid in _prepared_xa_ids(self._server):
             self._server.ask(f"XA ROLLBACK {xid}")
-        self._server.ask(facts.dialect.forget, seconds=SERVER_START_SECONDS_MAX)
+        self._server.ask(
+            facts.dialect.reset_binary_logs_statement, seconds=SERVER_START_SECONDS_MAX
+        )
         if facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL gtid_slave_pos = ''")
 
-    def _wait_until_server_is_up(self, *, ended: int = 0) -> Facts:
+    def _wait_until_server_is_up(self, *, ended: int = 0) -> DatabaseServerFacts:
         """Wait until the server answers and no clone is running. If `ended` is a start time, also
         wait until the server has restarted since.
         """
-        loop = Loop(self._member, SERVER_START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0)
+        loop = PollingLoop(
+            self._member, SERVER_START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0
+        )
         busy_until = 0.0
 
         def turn() -> str | None:
             nonlocal busy_until
             try:
-                if clone.is_running(self._server):
+                if clone.is_clone_running(self._server):
                     loop.grant(SERVER_START_SECONDS_MAX)
                     busy_until = time.monotonic() + POST_CLONE_SHUTDOWN_SECONDS
-                if self._server.started() == ended:
+                if self._server.query_start_time() == ended:
                     return f"{self._address} has not restarted yet"
             except ServerLostError:
                 return f"{self._address} is down; start it unless its supervisor does"
@@ -433,7 +458,7 @@ class Seed:
         return look(self._server)
 
 
-def _is_resuming_earlier_seed(entry: Instance, facts: Facts) -> bool:
+def _is_resuming_earlier_seed(entry: DatabaseInstance, facts: DatabaseServerFacts) -> bool:
     return entry.role == ROLE_SEEDING and entry.identity == facts.uuid
 
 

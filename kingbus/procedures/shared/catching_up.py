@@ -5,20 +5,22 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.loop import Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
 
 APPLIER_STALL_TIMEOUT_SECONDS: Final = 600.0
 
 
-def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
+def catch_up(
+    member: ClusterConnection, server: Server, gtids: GtidSet, report: Callable[[str], None]
+) -> None:
     """Wait until the replica has applied `gtids`, for as long as it makes progress.
 
     Raises KingbusError if the replica's applier fails or stalls.
     """
-    loop, applied = Loop(member, APPLIER_STALL_TIMEOUT_SECONDS, report, quiet=5.0), GtidSet()
+    loop, applied = PollingLoop(member, APPLIER_STALL_TIMEOUT_SECONDS, report, quiet=5.0), GtidSet()
 
     def turn() -> str | None:
         nonlocal applied
@@ -28,6 +30,6 @@ def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[s
         if now.executed != applied:
             applied = now.executed
             loop.grant(APPLIER_STALL_TIMEOUT_SECONDS)
-        return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
+        return f"{server.address} has not caught up yet" if now.missing_gtids(gtids) else None
 
     loop.run(turn)

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import statements
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
 from kingbus.statements.statement import Table
@@ -40,39 +40,39 @@ class Origin(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class History:
+class SourceLineage:
     """The data needed to recognize the transactions of the relay's source, and the servers that
     deliver them.
 
-    `gtids` are the GTIDs of the relay and its source. `relay`, `source` and `former_sources` each
-    contain addresses and server identities. `source_place` is the host name and port that the
-    source reports, or "" if the source could not be queried.
+    `source_gtids` are the GTIDs of the relay and its source. `relay`, `source_identifiers` and
+    `former_source_identifiers` each contain addresses and server identities. `source_host_and_port`
+    is the host name and port that the source reports, or "" if the source could not be queried.
     """
 
-    gtids: GtidSet
+    source_gtids: GtidSet
     relay: frozenset[str]
-    source: frozenset[str]
-    former_sources: frozenset[str]
-    source_place: str = ""
+    source_identifiers: frozenset[str]
+    former_source_identifiers: frozenset[str]
+    source_host_and_port: str = ""
 
     def has_other_writers(self, gtids: GtidSet) -> bool:
         """Return whether `gtids` includes a server UUID (or MariaDB server id) that occurs in none
         of the GTIDs of the relay and its source.
         """
-        return not gtids.uuids() <= self.gtids.uuids()
+        return not gtids.uuids() <= self.source_gtids.uuids()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
     """The server from which a replication channel replicates, as that server describes itself.
 
-    `place` is the server's host name and port, which distinguish two MariaDB servers with the same
-    server id.
+    `host_and_port` is the server's host name and port, which distinguish two MariaDB servers with
+    the same server id.
     """
 
-    facts: Facts
+    facts: DatabaseServerFacts
     gtids: GtidSet
-    place: str
+    host_and_port: str
     tables: frozenset[Table] = frozenset()
 
 
@@ -80,12 +80,12 @@ class Upstream:
 class Channel:
     """A replication channel, with the evidence about where its transactions come from.
 
-    `seen` are GTIDs from the channel's relay log. `upstreams` are the servers between the channel
-    and the source, nearest first, as far as they could be queried.
+    `received_gtids` are GTIDs from the channel's relay log. `upstreams` are the servers between the
+    channel and the source, nearest first, as far as they could be queried.
     """
 
     link: ReplicaStatus
-    seen: GtidSet = field(default_factory=GtidSet)
+    received_gtids: GtidSet = field(default_factory=GtidSet)
     upstreams: tuple[Upstream, ...] = ()
     origin: Origin = Origin.UNKNOWN
 
@@ -98,7 +98,11 @@ class Channel:
         """The GTIDs that this replication channel has received, together with those that its
         upstream server has and could still send.
         """
-        return self.seen.union(self.upstreams[0].gtids) if self.upstreams else self.seen
+        return (
+            self.received_gtids.union(self.upstreams[0].gtids)
+            if self.upstreams
+            else self.received_gtids
+        )
 
     @property
     def label(self) -> str:
@@ -119,7 +123,7 @@ def identify_connected_server(link: ReplicaStatus, *, is_mariadb: bool) -> str:
     return link.source_uuid
 
 
-def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin:
+def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> Origin:
     """Decide where a channel's transactions come from, using the strongest available evidence."""
     link, upstream = channel.link, next(iter(channel.upstreams), None)
     peer = (
@@ -131,14 +135,18 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
     name = peer or link.address
     if name in history.relay:
         return Origin.RELAY
-    if gtids and not gtids.overlaps(history.gtids):
+    if gtids and not gtids.overlaps(history.source_gtids):
         return Origin.OTHER
-    if name in history.source:
+    if name in history.source_identifiers:
         # Compare host names too, because two MariaDB shards may have the same server ids, and then
         # also the same GTIDs.
-        is_twin = is_mariadb and upstream and history.source_place not in {"", upstream.place}
+        is_twin = (
+            is_mariadb
+            and upstream
+            and history.source_host_and_port not in {"", upstream.host_and_port}
+        )
         return Origin.OTHER if is_twin else Origin.SOURCE
-    if name in history.former_sources:
+    if name in history.former_source_identifiers:
         return Origin.INDIRECT
     if upstream and not upstream.facts.links and history.has_other_writers(upstream.gtids):
         # Treat the upstream server as unrelated, because it is a copy of the source that has become
@@ -146,7 +154,7 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
         return Origin.OTHER
     if gtids:
         return Origin.INDIRECT
-    return Origin.OTHER if upstream and history.gtids else Origin.UNKNOWN
+    return Origin.OTHER if upstream and history.source_gtids else Origin.UNKNOWN
 
 
 def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidSet) -> bool:
@@ -161,7 +169,9 @@ def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidS
     return bool(channels[0].link.executed_until[0]) and not foreign
 
 
-def choose_channel_for_source(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
+def choose_channel_for_source(
+    facts: DatabaseServerFacts, channels: Sequence[Channel]
+) -> Channel | None:
     """Choose the channel that should deliver the source's transactions, or return None if a new
     channel is needed.
 
@@ -183,7 +193,10 @@ def choose_channel_for_source(facts: Facts, channels: Sequence[Channel]) -> Chan
 
 
 def find_duplicate_channels(
-    kept: Channel | None, facts: Facts, channels: Sequence[Channel], history: History
+    kept: Channel | None,
+    facts: DatabaseServerFacts,
+    channels: Sequence[Channel],
+    history: SourceLineage,
 ) -> list[Channel]:
     """List the channels that deliver only the same transactions as the channel `kept`, and so can
     be removed.
@@ -215,7 +228,7 @@ def find_duplicate_channels(
     return duplicates
 
 
-def choose_unused_channel_name(facts: Facts, channels: Sequence[Channel]) -> str:
+def choose_unused_channel_name(facts: DatabaseServerFacts, channels: Sequence[Channel]) -> str:
     """Choose the name of a new channel: the default channel if that is free, else `kingbus`."""
     taken = {each.link.name for each in channels}
     if taken and facts.has_one_channel:
@@ -244,5 +257,5 @@ def _is_channel_origin_proven(channel: Channel) -> bool:
     return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused
 
 
-def _format_channel_removal_sql(facts: Facts, channel: Channel) -> str:
+def _format_channel_removal_sql(facts: DatabaseServerFacts, channel: Channel) -> str:
     return "; ".join(statements.detach_statements(facts.dialect, [channel.link.name]))

@@ -10,11 +10,11 @@ from contextlib import closing
 from typing import Final
 
 from kingbus.procedures.shared import statements
-from kingbus.procedures.shared.observations import Schedule
+from kingbus.procedures.shared.observations import EventSchedulerState
 from kingbus.servers.client import Row
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import Server
 from kingbus.statements.statement import Table
 from kingbus.texts import escape_and_truncate, quote_sql_identifier
@@ -28,19 +28,21 @@ _ENABLED_EVENT_STATUSES: Final = frozenset({"ENABLED"})
 _REPLICATED_EVENT_STATUSES: Final = frozenset({"SLAVESIDE_DISABLED", "REPLICA_SIDE_DISABLED"})
 
 
-def read_scheduled_events(server: Server, state: Facts) -> Schedule | None:
+def read_scheduled_events(server: Server, state: DatabaseServerFacts) -> EventSchedulerState | None:
     """Read a source's enabled events and the state of its event scheduler. Return None if the user
     lacks the EVENT privilege.
     """
-    if not state.grants.allow("EVENT"):
+    if not state.grants.has_privilege("EVENT"):
         return None
-    return Schedule(
-        is_on=state.runs_events,
+    return EventSchedulerState(
+        is_scheduler_on=state.runs_events,
         events=tuple(_read_events_with_status(server, _ENABLED_EVENT_STATUSES)),
     )
 
 
-def enable(server: Server, state: Facts, schedule: Schedule) -> Iterator[str]:
+def enable_scheduled_events(
+    server: Server, state: DatabaseServerFacts, schedule: EventSchedulerState
+) -> Iterator[str]:
     """Enable the former source's scheduled events at the new source, and yield a message for each
     failure.
     """
@@ -48,14 +50,14 @@ def enable(server: Server, state: Facts, schedule: Schedule) -> Iterator[str]:
     yield from _set_event_status(
         server, [row for event, row in rows.items() if event in schedule.events], "ENABLE"
     )
-    if schedule.is_on and not state.runs_events:
+    if schedule.is_scheduler_on and not state.runs_events:
         try:
             server.ask(statements.set_event_scheduler_statement("ON"))
         except ServerRefusedError as error:
             yield f"the event scheduler does not run: {error}"
 
 
-def disable(server: Server, state: Facts) -> Iterator[str]:
+def disable_scheduled_events(server: Server, state: DatabaseServerFacts) -> Iterator[str]:
     """Disable a former source's scheduled events in the way that a replica does, and yield a
     message for each failure.
     """
@@ -68,7 +70,9 @@ def disable(server: Server, state: Facts) -> Iterator[str]:
     )
 
 
-def stop_events_at_old_source(server: Server, state: Facts, *, was_on: bool) -> Iterator[str]:
+def stop_events_at_old_source(
+    server: Server, state: DatabaseServerFacts, *, was_on: bool
+) -> Iterator[str]:
     """Stop scheduled events from writing at a former MariaDB source, where `read_only` does not
     stop them.
 
@@ -76,8 +80,8 @@ def stop_events_at_old_source(server: Server, state: Facts, *, was_on: bool) -> 
     restarted if `was_on` is set. Yields a message on failure.
     """
     failures = [f"the user may not see the scheduled events of {state.address} (EVENT)"]
-    if state.grants.allow("EVENT"):
-        failures = list(disable(server, state))
+    if state.grants.has_privilege("EVENT"):
+        failures = list(disable_scheduled_events(server, state))
     if failures and was_on:
         yield (
             f"{failures[0]}, so that server's event scheduler stays off; make sure that a restart "
@@ -87,12 +91,12 @@ def stop_events_at_old_source(server: Server, state: Facts, *, was_on: bool) -> 
         server.ask(statements.set_event_scheduler_statement("ON"))
 
 
-def replicated(server: Server) -> list[Table]:
+def list_replicated_events(server: Server) -> list[Table]:
     """List the scheduled events that are disabled because they arrived through replication."""
     return list(_read_events_with_status(server, _REPLICATED_EVENT_STATUSES))
 
 
-def named(events: Collection[Table]) -> str:
+def format_event_names(events: Collection[Table]) -> str:
     return escape_and_truncate(", ".join(map(str, events)), 300)
 
 
@@ -110,7 +114,7 @@ def _set_event_status(server: Server, rows: Collection[Row], status: str) -> Ite
     Each event's definer and character set are passed explicitly, because ALTER EVENT would replace
     them with the session's values.
     """
-    with closing(server.twin()) as session:
+    with closing(server.create_second_connection()) as session:
         for row in rows:
             user, _, host = str(row["definer"]).rpartition("@")
             definer = (

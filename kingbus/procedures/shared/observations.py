@@ -10,7 +10,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared import relay_users
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 
@@ -46,17 +46,17 @@ class SettingsBeforeFence:
     persisted: str
 
     @classmethod
-    def of(cls, server: Facts) -> "SettingsBeforeFence":
+    def from_server_facts(cls, server: DatabaseServerFacts) -> "SettingsBeforeFence":
         scheduler = {"event_scheduler"} if server.runs_events else set()
         were_on = server.guards | scheduler
         return cls(address=server.address, were_on=were_on, persisted=server.persisted_guard)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Schedule:
+class EventSchedulerState:
     """Whether a source's event scheduler is on, and its enabled events."""
 
-    is_on: bool
+    is_scheduler_on: bool
     events: tuple[Table, ...]
 
 
@@ -73,7 +73,7 @@ class PromotionRecord:
     is_cut_off: bool = False
     had_semi_sync: bool = False
     fenced: tuple[SettingsBeforeFence, ...] = ()
-    schedule: Schedule | None = None
+    schedule: EventSchedulerState | None = None
 
 
 class Reachability(Enum):
@@ -93,15 +93,15 @@ class Reachability(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OldSourceState:
-    """The observed state of the source that is being replaced. On MariaDB, `is_locked` means that
-    this command holds a lock that blocks writers.
+    """The observed state of the source that is being replaced. On MariaDB, `holds_global_read_lock`
+    means that this command holds a lock that blocks writers.
     """
 
     reach: Reachability
     address: str = ""
-    why: str = ""
-    state: Facts | None = None
-    is_locked: bool = False
+    unreachable_reason: str = ""
+    state: DatabaseServerFacts | None = None
+    holds_global_read_lock: bool = False
     has_writers: bool = False
     lacks_account: bool = False
     """Whether the server rejected the login as unknown, as a wiped or replaced server would."""
@@ -111,9 +111,9 @@ class OldSourceState:
 class RelayState:
     """The state of the relay's replication from its source, as a promotion needs it.
 
-    `former` is the source that the candidate replaces or has replaced, and `former_semi_sync` holds
-    that source's last known semi-sync settings. `own` contains the addresses and UUIDs of the
-    relay, and `upstream` those of its present and former sources.
+    `old_source_address` is the source that the candidate replaces or has replaced, and
+    `former_semi_sync` holds that source's last known semi-sync settings. `own` contains the
+    addresses and UUIDs of the relay, and `upstream` those of its present and former sources.
     """
 
     is_changed: bool
@@ -121,10 +121,10 @@ class RelayState:
     error: str = ""
     executed: GtidSet = field(default_factory=GtidSet)
     purged: GtidSet = field(default_factory=GtidSet)
-    given_up: GtidSet = field(default_factory=GtidSet)
+    accepted_lost_gtids: GtidSet = field(default_factory=GtidSet)
     asks_for_semi_sync: bool = False
     is_semi_sync_active: bool = False
-    former: str = ""
+    old_source_address: str = ""
     former_uuid: str = ""
     former_semi_sync: Mapping[str, str] | None = None
     own: frozenset[str] = frozenset()

@@ -20,7 +20,7 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.servers.client import Row
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
 from kingbus.texts import escape_and_truncate
@@ -96,7 +96,7 @@ class OldSource:
         result.
         """
         if self._asked is None:
-            self._asked = run_in_daemon_thread(self._ask)
+            self._asked = run_in_daemon_thread(self._probe_server)
         return self._asked
 
     def observe(self, *, candidate: str) -> OldSourceState:
@@ -114,7 +114,9 @@ class OldSource:
             uuid = found.state.uuid
             if uuid == candidate or uuid != (self._uuid or uuid):
                 why = f"{self.address} leads to another server now"
-                return OldSourceState(reach=Reachability.GONE, address=self.address, why=why)
+                return OldSourceState(
+                    reach=Reachability.GONE, address=self.address, unreachable_reason=why
+                )
         return found
 
     def close(self) -> None:
@@ -123,7 +125,7 @@ class OldSource:
         if self._asked is None:
             self._server.close()
 
-    def _ask(self) -> OldSourceState:
+    def _probe_server(self) -> OldSourceState:
         answer = run_in_daemon_thread(lambda: self._read_server_state(otherwise=Reachability.LOST))
         # If the server is slow, ask the relay in parallel whether it reaches the server, so that a
         # frozen server costs one timeout instead of two.
@@ -139,14 +141,14 @@ class OldSource:
         ):
             # This command's query failed, but the relay still reaches the server, so the server is
             # alive. Try once more on a new connection with a longer timeout.
-            self._server = self._server.twin()
+            self._server = self._server.create_second_connection()
             return self._read_server_state(otherwise=Reachability.HIDDEN)
         return found
 
     def _read_server_state(self, *, otherwise: Reachability) -> OldSourceState:
         self._is_locked &= self._server.is_connected
         found = OldSourceState(
-            reach=Reachability.ANSWERS, address=self.address, is_locked=self._is_locked
+            reach=Reachability.ANSWERS, address=self.address, holds_global_read_lock=self._is_locked
         )
         try:
             return replace(
@@ -160,12 +162,15 @@ class OldSource:
                 isinstance(error, ServerRefusedError) and error.code in _ACCESS_DENIED_ERROR_CODES
             )
             return OldSourceState(
-                reach=reach, address=self.address, why=str(error), lacks_account=lacks
+                reach=reach,
+                address=self.address,
+                unreachable_reason=str(error),
+                lacks_account=lacks,
             )
 
     # The following methods stop writes on the source that is being replaced.
 
-    def fence(self, state: Facts, *, kills: bool) -> str:
+    def fence(self, state: DatabaseServerFacts, *, kills: bool) -> str:
         """Make the server read-only. Return "" on success, or a description of what blocks the
         change.
 
@@ -185,14 +190,16 @@ class OldSource:
             if kills:
                 self._fence_with_kills(fencing, state)
             else:
-                self._server.perform(fencing, seconds=FENCE_SECONDS_MAX)
+                self._server.execute_statements(fencing, seconds=FENCE_SECONDS_MAX)
         except ServerRefusedError as error:
             if error.code != _LOCK_WAIT_TIMEOUT:
                 raise
             # Undo the partial change, so that applications can write until the next attempt.
             if not kills:
-                self._server.perform(
-                    statements.unfence_statements(look(self._server), SettingsBeforeFence.of(state))
+                self._server.execute_statements(
+                    statements.unfence_statements(
+                        look(self._server), SettingsBeforeFence.from_server_facts(state)
+                    )
                 )
             self._holders = {
                 int(row["Id"]): row for row in _list_long_running_sessions(self._server)
@@ -202,7 +209,7 @@ class OldSource:
         self._is_locked = state.dialect.is_mariadb
         return ""
 
-    def shut(self) -> Facts:
+    def force_read_only(self) -> DatabaseServerFacts:
         """Make a server that is no longer the source read-only, killing any sessions that are in
         the way. Return the server's new state.
         """
@@ -210,7 +217,7 @@ class OldSource:
             state = look(self._server)
             if "super_read_only" in state.guards:
                 return state
-            rights.check(state, rights.FENCE)
+            rights.check(state, rights.SET_READ_ONLY_PRIVILEGES)
             if not (why := self.fence(state, kills=True)):
                 if self._sessions_waiting_for_lock():
                     self.kill_blocked_writers()
@@ -252,12 +259,12 @@ class OldSource:
             f"blocked by {who}"
         )
 
-    def _fence_with_kills(self, fencing: list[str], state: Facts) -> None:
+    def _fence_with_kills(self, fencing: list[str], state: DatabaseServerFacts) -> None:
         server = self._server
         own = int(server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
         with contextlib.closing(self._open_second_connection()) as other:
             fenced = run_in_daemon_thread(
-                lambda: server.perform(fencing, seconds=2 * FENCE_SECONDS_MAX + 1)
+                lambda: server.execute_statements(fencing, seconds=2 * FENCE_SECONDS_MAX + 1)
             )
             try:
                 if not _finishes_within_grace_period(fenced):
@@ -267,7 +274,7 @@ class OldSource:
                 # The background thread is still waiting for SET read_only on the current
                 # connection, so later statements need a new connection.
                 if not fenced.done():
-                    self._server = server.twin()
+                    self._server = server.create_second_connection()
 
     def _open_second_connection(self) -> Server:
         """Open a second connection, raising `max_connections` for a moment if necessary.
@@ -275,7 +282,7 @@ class OldSource:
         A full server reserves only one connection for administrators, and the first connection has
         taken it.
         """
-        other = self._server.twin()
+        other = self._server.create_second_connection()
         try:
             other.dialect()
         except ServerRefusedError as error:
@@ -304,15 +311,15 @@ class OldSource:
         _kill_sessions(self._server, [int(row["Id"]) for row in blocked])
 
     def kill_other_sessions(self) -> None:
-        """Kill all other client sessions. Call this only after `shut`, when no session waits for
-        semi-sync.
+        """Kill all other client sessions. Call this only after `force_read_only`, when no session
+        waits for semi-sync.
         """
         _kill_sessions(
             self._server, [int(row["Id"]) for row in _list_client_sessions(self._server)]
         )
 
     def _kill_blocking_sessions(
-        self, other: Server, state: Facts, fenced: Future[None], own: int
+        self, other: Server, state: DatabaseServerFacts, fenced: Future[None], own: int
     ) -> None:
         """Kill the sessions that block the pending change to read-only. While the change is
         pending, no new write begins.
@@ -331,7 +338,7 @@ class OldSource:
         # hold LOCK TABLES or commit later.
         for spares_idle in (True, False):
             rows = sessions()
-            ended |= self._end(
+            ended |= self._kill_and_report_sessions(
                 other,
                 [
                     row
@@ -353,7 +360,10 @@ class OldSource:
             # Leave the waiting commits alone, because there may be a committing session that this
             # user cannot see or kill.
             return
-        if len(self._end(other, waiting)) < len(waiting) or state.semi_sync is None:
+        if (
+            len(self._kill_and_report_sessions(other, waiting)) < len(waiting)
+            or state.semi_sync is None
+        ):
             return
         # MySQL goes on waiting for the acknowledgement after a KILL. The clients are disconnected,
         # so switching semi-sync off briefly confirms no commit.
@@ -364,9 +374,9 @@ class OldSource:
                 wait([fenced], timeout=READ_ONLY_LOCK_WAIT_SECONDS)
             finally:
                 other.ask(statements.set_semi_sync_statement(state.semi_sync, "ON"))
-                other.perform(statements.persist_config_marker_statements(state))
+                other.execute_statements(statements.persist_config_marker_statements(state))
 
-    def _end(self, other: Server, rows: Iterable[Row]) -> set[int]:
+    def _kill_and_report_sessions(self, other: Server, rows: Iterable[Row]) -> set[int]:
         if ended := _kill_sessions(other, [int(row["Id"]) for row in rows]):
             self._report(
                 f"other sessions block switching on read_only at {self.address}; sessions ended "

@@ -3,21 +3,21 @@
 from typing import Final
 
 from kingbus.procedures.shared import statements
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import Server
 
 READ_ONLY_WAIT_SECONDS_MAX: Final = 2
 
 
-def install_semi_sync(server: Server, state: Facts) -> None:
+def install_semi_sync(server: Server, state: DatabaseServerFacts) -> None:
     """Install the semi-sync plugin without enabling it, lifting `super_read_only` for a moment if
     necessary.
     """
     try:
-        server.perform(statements.installing(state))
+        server.execute_statements(statements.install_semi_sync_statements(state))
     finally:
         if statements.is_super_read_only(state):
             # A long statement of the applier can block `super_read_only`. If so, `read_only` is
             # still on.
             server.ask(f"SET SESSION lock_wait_timeout = {READ_ONLY_WAIT_SECONDS_MAX}")
-            server.attempt("SET GLOBAL super_read_only = ON")
+            server.execute_ignoring_errors("SET GLOBAL super_read_only = ON")

@@ -3,11 +3,11 @@ again. This module does no I/O.
 """
 
 from kingbus.procedures.shared.observations import RelayState, SettingsBeforeFence
-from kingbus.servers.facts import Facts
-from kingbus.state.instances import Instance
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.state.instances import DatabaseInstance
 
 
-def is_read_only_by_operator(entry: Instance, facts: Facts) -> bool:
+def is_read_only_by_operator(entry: DatabaseInstance, facts: DatabaseServerFacts) -> bool:
     """Return whether an operator made the source read-only while it was running.
 
     This is not the case if the server has been read-only since its start, as with the manual's
@@ -21,13 +21,13 @@ def is_read_only_by_operator(entry: Instance, facts: Facts) -> bool:
     return not has_restarted or bool(facts.guards & facts.set_by_hand)
 
 
-def has_started_read_only(facts: Facts) -> bool:
+def has_started_read_only(facts: DatabaseServerFacts) -> bool:
     """Tell whether a server is read-only by its configuration, and not by a later statement."""
     return bool(facts.guards) and not facts.guards & facts.set_by_hand
 
 
 def would_write_without_semi_sync(
-    relay: RelayState, before: SettingsBeforeFence, facts: Facts
+    relay: RelayState, before: SettingsBeforeFence, facts: DatabaseServerFacts
 ) -> bool:
     """Return whether making the source writable again, after a cancelled promotion, would let it
     confirm commits without waiting for the relay.

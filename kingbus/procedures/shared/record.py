@@ -7,12 +7,12 @@ from dataclasses import replace
 from typing import Any, cast
 
 from kingbus import api_types
-from kingbus.procedures.member import Member
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
+    EventSchedulerState,
     PromotionRecord,
     RelayState,
-    Schedule,
     SettingsBeforeFence,
 )
 from kingbus.state.promotion import PROMOTION_BEGUN
@@ -26,7 +26,7 @@ class PromotionRecordStore:
     promotion was recorded first.
     """
 
-    def __init__(self, member: Member, channel: str) -> None:
+    def __init__(self, member: ClusterConnection, channel: str) -> None:
         self._member = member
         self._channel = channel
 
@@ -61,8 +61,12 @@ class PromotionRecordStore:
             self._member.api.post_binlog_syncer_promotion(body, channel=self._channel)
         )
 
-    def advance(self, record: PromotionRecord, state: str) -> PromotionRecord:
-        return self._put(record, {"state": state}) if record.id else replace(record, state=state)
+    def record_promotion_state(self, record: PromotionRecord, state: str) -> PromotionRecord:
+        return (
+            self._send_record_update(record, {"state": state})
+            if record.id
+            else replace(record, state=state)
+        )
 
     def check_is_latest_promotion(self, record: PromotionRecord) -> None:
         """Raise ConcurrentPromotionError if another promotion has begun since this one."""
@@ -75,8 +79,11 @@ class PromotionRecordStore:
                 f"{last['candidate']} meanwhile"
             )
 
-    def note_fence(
-        self, record: PromotionRecord, before: SettingsBeforeFence, schedule: Schedule | None
+    def store_settings_before_fence(
+        self,
+        record: PromotionRecord,
+        before: SettingsBeforeFence,
+        schedule: EventSchedulerState | None,
     ) -> PromotionRecord:
         """Store a server's settings before it is made read-only. If they are stored already, the
         earlier values are kept.
@@ -92,9 +99,13 @@ class PromotionRecordStore:
             "persisted": before.persisted,
         }
         events = None if schedule is None else serialize_event_schedule(schedule)
-        return self._put(record, {"state": record.state, "fenced": server, "schedule": events})
+        return self._send_record_update(
+            record, {"state": record.state, "fenced": server, "schedule": events}
+        )
 
-    def _put(self, record: PromotionRecord, fields: dict[str, Any]) -> PromotionRecord:
+    def _send_record_update(
+        self, record: PromotionRecord, fields: dict[str, Any]
+    ) -> PromotionRecord:
         body = cast("api_types.AdvancePromotion", {"id": record.id, **fields})
         return parse_promotion_record(
             self._member.api.put_binlog_syncer_promotion(body, channel=self._channel)
@@ -121,15 +132,15 @@ def parse_promotion_record(data: api_types.PromotionData) -> PromotionRecord:
     )
 
 
-def parse_event_schedule(data: api_types.ScheduleData | None) -> Schedule | None:
+def parse_event_schedule(data: api_types.ScheduleData | None) -> EventSchedulerState | None:
     if data is None:
         return None
     events = tuple(Table(each["database"], each["name"]) for each in data["events"])
-    return Schedule(is_on=data["is_on"], events=events)
+    return EventSchedulerState(is_scheduler_on=data["is_on"], events=events)
 
 
-def serialize_event_schedule(schedule: Schedule) -> api_types.Schedule:
+def serialize_event_schedule(schedule: EventSchedulerState) -> api_types.Schedule:
     return {
-        "is_on": schedule.is_on,
+        "is_on": schedule.is_scheduler_on,
         "events": [{"database": event.schema, "name": event.name} for event in schedule.events],
     }

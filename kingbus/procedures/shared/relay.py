@@ -19,34 +19,34 @@ from kingbus.api_types import (
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.loop import Loop
-from kingbus.procedures.member import Member
+from kingbus.procedures.loop import PollingLoop
+from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared import relay_users, sightings
-from kingbus.procedures.shared.next_source import CONFLICT, Request
+from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, FailoverRequest
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_read_only_by_operator
 from kingbus.procedures.shared.record import parse_promotion_record
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import Server
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.state.identity import derive_server_identity
-from kingbus.state.instances import Instance
+from kingbus.state.instances import DatabaseInstance
 
 API_REQUEST_SECONDS_MAX: Final = 10.0
 REACHABILITY_TEST_SECONDS_MAX: Final = 0.8
 _HTTP_BAD_REQUEST: Final = 400
-_FORBIDDEN: Final = 403
-_NOT_FOUND: Final = 404
+_HTTP_FORBIDDEN: Final = 403
+_HTTP_NOT_FOUND: Final = 404
 _EMPTY_SOURCE_RECORD: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
 
 
-class Relay:
+class PromotionRelayClient:
     """Makes the admin API requests that are needed to promote a server to source or to attach a
     replica: reading the relay's state, checking the candidate server, and managing replication
     users. All methods block, and raise AdminApiError.
     """
 
-    def __init__(self, member: Member, request: Request) -> None:
+    def __init__(self, member: ClusterConnection, request: FailoverRequest) -> None:
         self._member = member
         self._request = request
         self._channel = request.channel
@@ -64,20 +64,25 @@ class Relay:
         status = self._member.api.get_binlog_syncer_status(
             channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
         )
-        return relay_state(status, self.sources["nodes"], to=self._request.to)
+        return relay_state(status, self.sources["nodes"], to=self._request.candidate_address)
 
-    def verdict(self, *, with_old_source: bool) -> Judgement:
+    def fetch_candidate_verdict(self, *, with_old_source: bool) -> PromotionAssessment:
         """Ask the relay whether the candidate can become the source.
 
         With `with_old_source`, the relay also queries the old source, which may take a second. The
         actual change of source always queries the old source.
         """
-        found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
+        found = self._request.compare_candidate_with_relay(
+            self._member.api, ignores_old_source=not with_old_source
+        )
         # Reject a candidate that clients already write to, because the transactions that it lacks
         # may conflict with their writes.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
-        is_unfit = is_in_use and not self._request.accept_errant
-        return replace(Judgement.of(found), verdict="unfit" if is_unfit else found["verdict"])
+        is_unfit = is_in_use and not self._request.accepted_errant_gtids
+        return replace(
+            PromotionAssessment.from_candidate_data(found),
+            verdict="unfit" if is_unfit else found["verdict"],
+        )
 
     def can_reach(self, address: str) -> bool:
         """Return whether the server at `address` answers the relay promptly. Any thread may call
@@ -102,7 +107,7 @@ class Relay:
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
         return {row["address"]: row for row in rows}
 
-    def suspect(self, server: Server, facts: Facts) -> str:
+    def report_start_and_check_row_loss(self, server: Server, facts: DatabaseServerFacts) -> str:
         """Report a source's start time and durability settings to the relay. Return why the server
         may have lost rows in a crash, or "" if there is no such reason.
         """
@@ -110,10 +115,10 @@ class Relay:
 
     def store_candidate_tls_settings(self, tls: Mapping[str, str]) -> None:
         """Store the TLS settings that the candidate will use if it later rejoins as a replica."""
-        body: EditInstance = {"address": self._request.to, "tls": dict(tls)}
+        body: EditInstance = {"address": self._request.candidate_address, "tls": dict(tls)}
         self._member.api.put_instances(body, channel=self._channel)
 
-    def note_fence(self, relay: RelayState, source: Facts) -> None:
+    def allow_guard_to_undo_fence(self, relay: RelayState, source: DatabaseServerFacts) -> None:
         """Before a promotion makes the source read-only, record in the cluster that the failover
         guard (`kingbus guard`) may make it writable again if the promotion is cancelled.
 
@@ -124,7 +129,7 @@ class Relay:
         if (
             row
             and "awaits_opening" in row
-            and not is_read_only_by_operator(Instance.of(row), source)
+            and not is_read_only_by_operator(DatabaseInstance.from_api_row(row), source)
         ):
             body: EditInstance = {"address": source.address, "awaits_opening": True}
             try:
@@ -146,7 +151,7 @@ class Relay:
                 body: EditInstance = {"address": address, "awaits_opening": False}
                 self._member.api.put_instances(body, channel=self._channel)
 
-    def note_start(self, relay: RelayState, source: Facts) -> None:
+    def record_source_start_time(self, relay: RelayState, source: DatabaseServerFacts) -> None:
         """Record the start time of a writable source with semi-sync enabled, so that a later
         restart can be recognized.
         """
@@ -157,7 +162,7 @@ class Relay:
                 body: EditInstance = {"address": source.address, "started": source.started}
                 self._member.api.put_instances(body, channel=self._channel)
 
-    def listeners(self) -> list[Address]:
+    def list_binlog_server_addresses(self) -> list[Address]:
         """List the addresses at which the cluster's nodes accept replicas. Live nodes come first,
         and among them the leader.
         """
@@ -170,7 +175,7 @@ class Relay:
 
         If the API account may not manage users, raises PromotionError with `otherwise` as its hint.
         """
-        return relay_users.choose(
+        return relay_users.choose_replication_user_name(
             prefix, server_id, self._channel, self._fetch_relay_users(otherwise)
         )
 
@@ -178,7 +183,7 @@ class Relay:
         try:
             return self._member.api.get_users(seconds=API_REQUEST_SECONDS_MAX)
         except AdminApiError as error:
-            if error.status != _FORBIDDEN:
+            if error.status != _HTTP_FORBIDDEN:
                 raise
             if not self._channel:
                 raise self._missing_admin_role_error(otherwise) from error
@@ -192,13 +197,14 @@ class Relay:
                 channel=self._channel, seconds=API_REQUEST_SECONDS_MAX
             )
         except AdminApiError as error:
-            if error.status != _FORBIDDEN:
+            if error.status != _HTTP_FORBIDDEN:
                 raise
             raise self._missing_admin_role_error(otherwise) from error
 
     def _missing_admin_role_error(self, otherwise: str) -> PromotionError:
         return PromotionError(
-            f"{self._request.to} must be attached to the relay, and creating a user for "
+            f"{self._request.candidate_address} must be attached "
+            "to the relay, and creating a user for "
             "that needs the role admin",
             hint=otherwise,
         )
@@ -216,7 +222,7 @@ class Relay:
         try:
             self._member.api.post_users(body, channel=self._channel)
         except AdminApiError as error:
-            if error.status != CONFLICT:
+            if error.status != HTTP_STATUS_CONFLICT:
                 raise
             self._member.api.put_users({"name": name, "password": password}, channel=self._channel)
         return name, password
@@ -231,7 +237,7 @@ class Relay:
             # This API account may not even list users, so it cannot have created the replication
             # user, and there is nothing to remove.
             return ""
-        name = relay_users.choose(prefix, server_id, self._channel, users)
+        name = relay_users.choose_replication_user_name(prefix, server_id, self._channel, users)
         if all(user["name"] != name for user in users):
             # Send no request for a missing user, because the refusal would look like an intrusion
             # in the audit log.
@@ -239,7 +245,7 @@ class Relay:
         try:
             self._member.api.delete_users({"name": name}, channel=self._channel)
         except AdminApiError as error:
-            if error.status != _NOT_FOUND:
+            if error.status != _HTTP_NOT_FOUND:
                 raise
             return ""
         return name
@@ -254,7 +260,7 @@ def is_commit_safety_unrecorded(status: SyncerStatusData) -> bool:
     return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided
 
 
-def wait_for_commit_safety_record(member: Member, channel: str) -> list[str]:
+def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> list[str]:
     """Wait until the next failover could rely on the new source's semi-sync. Return a note for the
     operator if the wait fails.
     """
@@ -266,7 +272,7 @@ def wait_for_commit_safety_record(member: Member, channel: str) -> list[str]:
         return "the log" if is_commit_safety_unrecorded(status) else None
 
     try:
-        Loop(member, API_REQUEST_SECONDS_MAX, lambda _: None).run(turn)
+        PollingLoop(member, API_REQUEST_SECONDS_MAX, lambda _: None).run(turn)
     except KingbusError:
         return [
             (
@@ -312,10 +318,10 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         error=status["error"],
         executed=GtidSet.parse(status["executed_gtid_set"]),
         purged=GtidSet.parse(status.get("purged_gtid_set", "")),
-        given_up=GtidSet.parse(status.get("given_up_gtid_set", "")),
+        accepted_lost_gtids=GtidSet.parse(status.get("given_up_gtid_set", "")),
         asks_for_semi_sync=status["semi_sync"],
         is_semi_sync_active=status["semi_sync_active"],
-        former=former["mysql_addr"] or "",
+        old_source_address=former["mysql_addr"] or "",
         former_uuid=(former.get("server_uuid") or "").lower(),
         former_semi_sync=(
             {name: str(value) for name, value in semi_sync.items() if value is not None}

@@ -21,7 +21,7 @@ PROBE_USER_PREFIX: Final = "probe_"
 """The name prefix of the temporary relay user with which kingbus tests that a database server can
 log in at the relay, before making that server a replica.
 """
-REPLICA_USER_OPTION_HINT: Final = "name one with --replica-user"
+USE_EXISTING_USER_HINT: Final = "name one with --replica-user"
 """The error hint for an operator whose API account may not create a replication user at the relay:
 name an existing user instead.
 """
@@ -30,7 +30,9 @@ _USER_NAME_CHARS_MAX: Final = 32
 """MySQL's limit for the name of a user."""
 
 
-def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData]) -> str:
+def choose_replication_user_name(
+    prefix: str, server_id: int, channel: str, users: Collection[UserData]
+) -> str:
     """Choose the name of a channel's user for a server, given the users that exist.
 
     The name is `replica_2` in the default channel, and `replica_2_orders` in the channel `orders`.
@@ -52,7 +54,7 @@ def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData
     raise KingbusError(
         f"no replication user can be created: the relay's users {' and '.join(names)} exist "
         "already, and serve another purpose",
-        hint=REPLICA_USER_OPTION_HINT,
+        hint=USE_EXISTING_USER_HINT,
     )
 
 
@@ -66,9 +68,9 @@ def _is_reusable(user: UserData, channel: str) -> bool:
     return kind == (channel, "replication", "%") and not has_options
 
 
-def is_created(name: str, server_id: int) -> bool:
-    """Return whether `name` is a user name that `choose` generates for the replica with this server
-    id.
+def is_generated_replica_user(name: str, server_id: int) -> bool:
+    """Return whether `name` is a user name that `choose_replication_user_name` generates for the
+    replica with this server id.
     """
     short = f"{REPLICA_USER_PREFIX}{server_id}"
     return name == short or name.startswith(f"{short}_")

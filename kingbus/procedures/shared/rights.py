@@ -3,11 +3,11 @@
 from typing import Final
 
 from kingbus.procedures.shared.observations import PromotionError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import (
     GROUP_MEMBERS_PRIVILEGES,
     INSTALL_PLUGIN,
-    PROMOTE,
+    PROMOTION_PRIVILEGES,
     SEE_REPLICATION,
     SET_VARIABLES_PRIVILEGE,
     WORKER_STATUS_PRIVILEGES,
@@ -22,7 +22,7 @@ _GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeNeed(
 
 SEMI_SYNC_SWITCH_PRIVILEGES: Final[PrivilegeNeeds] = (SET_VARIABLES_PRIVILEGE,)
 """The privileges needed to switch semi-sync on or off at a source."""
-FENCE: Final[PrivilegeNeeds] = (
+SET_READ_ONLY_PRIVILEGES: Final[PrivilegeNeeds] = (
     *SEE_REPLICATION,
     SET_VARIABLES_PRIVILEGE,
     _GLOBAL_READ_LOCK_PRIVILEGE,
@@ -60,8 +60,8 @@ MOVE_EVENTS_PRIVILEGES: Final[PrivilegeNeeds] = (
 Without `EVENT`, the promotion cannot see the events, and reports that in a note.
 """
 
-ALWAYS: Final = PROMOTE + FENCE
-SOMETIMES: Final = (
+REQUIRED_PROMOTION_PRIVILEGES: Final = PROMOTION_PRIVILEGES + SET_READ_ONLY_PRIVILEGES
+OPTIONAL_PROMOTION_PRIVILEGES: Final = (
     KILL_SESSIONS_PRIVILEGES
     + MOVE_EVENTS_PRIVILEGES
     + INSTALL_PLUGIN_PRIVILEGES
@@ -70,11 +70,11 @@ SOMETIMES: Final = (
 )
 
 
-def check(server: Facts, needs: PrivilegeNeeds) -> None:
+def check(server: DatabaseServerFacts, needs: PrivilegeNeeds) -> None:
     """Raise PromotionError if the user lacks one of the privileges in `needs` at this server."""
-    server.require(needs, error=PromotionError)
+    server.require_privileges(needs, error=PromotionError)
 
 
-def sees_all_sessions(server: Facts) -> bool:
+def sees_all_sessions(server: DatabaseServerFacts) -> bool:
     """Return whether the user sees the sessions of all users in the process list."""
-    return server.grants.allow("PROCESS")
+    return server.grants.has_privilege("PROCESS")

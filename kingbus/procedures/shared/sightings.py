@@ -15,14 +15,14 @@ from typing import Final, cast
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ServerSighting, SightingData
-from kingbus.procedures.member import Member
-from kingbus.servers.facts import Facts
+from kingbus.procedures.member import ClusterConnection
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import Server
 from kingbus.servers.sighting import RowLossSigns, add_binlog_evidence
 from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.suspects import ServerObservation
 
-ANSWER_SECONDS_MAX: Final = 5.0
+API_REQUEST_SECONDS_MAX: Final = 5.0
 _UNKNOWN_ROUTE_HTTP_STATUSES: Final = frozenset(
     {HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED}
 )
@@ -39,7 +39,7 @@ or could not fully examine it.
 """
 
 
-def build_server_observation(facts: Facts, ours: frozenset[str]) -> ServerObservation:
+def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -> ServerObservation:
     """Extract a server's start time, flush settings and replication filters from its observed
     state.
 
@@ -54,10 +54,12 @@ def build_server_observation(facts: Facts, ours: frozenset[str]) -> ServerObserv
         skips=facts.skips,
         lax_flushing=facts.lax_flushing,
         links=[link for link in facts.links if channel_connects_to(link, ours)],
-    ).sighting()
+    ).to_server_observation()
 
 
-def report_server_start(member: Member, channel: str, server: Server, facts: Facts) -> str:
+def report_server_start(
+    member: ClusterConnection, channel: str, server: Server, facts: DatabaseServerFacts
+) -> str:
     """Report a server's start time and flush settings to the relay, but not its replication
     filters.
 
@@ -69,7 +71,7 @@ def report_server_start(member: Member, channel: str, server: Server, facts: Fac
 
 
 def send_server_observation(
-    member: Member, channel: str, server: Server, sighting: ServerObservation
+    member: ClusterConnection, channel: str, server: Server, sighting: ServerObservation
 ) -> SightingData:
     """Send an observation of a server to the relay, and return the relay's answer.
 
@@ -79,7 +81,9 @@ def send_server_observation(
 
     def send(each: ServerObservation) -> SightingData:
         body = cast("ServerSighting", asdict(each))
-        return member.api.put_instances_sighting(body, channel=channel, seconds=ANSWER_SECONDS_MAX)
+        return member.api.put_instances_sighting(
+            body, channel=channel, seconds=API_REQUEST_SECONDS_MAX
+        )
 
     try:
         answer = send(sighting)
@@ -94,20 +98,20 @@ def send_server_observation(
     return answer
 
 
-class SightingReporter:
+class ServerObservationReporter:
     """Reports one database server's start time, flush settings and replication filters to the
     relay, which decides from them whether the server may have lost rows. A report that equals the
     previous report is normally not sent again.
     """
 
-    def __init__(self, member: Member, channel: str) -> None:
+    def __init__(self, member: ClusterConnection, channel: str) -> None:
         self._member = member
         self._channel = channel
         self._last: ServerObservation | None = None
         self._suspect = ""
         self._repeat_at = math.inf
 
-    def suspect(
+    def report_and_get_suspect_reason(
         self, server: Server, sighting: ServerObservation, *, recorded: str | None = None
     ) -> str:
         """Report an observation of the server to the relay, and return why the server's rows may

@@ -10,7 +10,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.shared.observations import SettingsBeforeFence
 from kingbus.servers.dialect import Dialect, quoted
-from kingbus.servers.facts import READ_ONLY_VARIABLES, Facts
+from kingbus.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, SemiSync, semi_sync_plugin_for_version
 
@@ -35,7 +35,7 @@ def fence(dialect: Dialect) -> str:
     return f"SET {dialect.most_persistent_set_scope} super_read_only = ON"
 
 
-def unfence_statements(server: Facts, before: SettingsBeforeFence) -> list[str]:
+def unfence_statements(server: DatabaseServerFacts, before: SettingsBeforeFence) -> list[str]:
     """Build the statements that undo a fence, restoring both the current and the persisted settings
     from `before`.
     """
@@ -61,7 +61,7 @@ def set_event_scheduler_statement(value: str) -> str:
     return f"SET GLOBAL event_scheduler = {value}"
 
 
-def make_writable_statements(server: Facts) -> list[str]:
+def make_writable_statements(server: DatabaseServerFacts) -> list[str]:
     """Build the statements that make a server writable."""
     return [
         f"SET {'PERSIST' if name in server.persisted else 'GLOBAL'} {name} = OFF"
@@ -73,25 +73,25 @@ def make_writable_statements(server: Facts) -> list[str]:
 # The following functions build the SQL that installs, enables and disables semi-sync.
 
 
-def installing(server: Facts) -> list[str]:
+def install_semi_sync_statements(server: DatabaseServerFacts) -> list[str]:
     """Build the statements that install the semi-sync plugin without enabling it. They lift
     `super_read_only`, but leave `read_only` on.
     """
-    install = semi_sync_plugin_for_version(server.dialect).installing
+    install = semi_sync_plugin_for_version(server.dialect).install_plugin_statement
     return (
         ["SET GLOBAL super_read_only = OFF", install] if is_super_read_only(server) else [install]
     )
 
 
-def is_super_read_only(server: Facts) -> bool:
+def is_super_read_only(server: DatabaseServerFacts) -> bool:
     return "super_read_only" in server.guards
 
 
 def set_semi_sync_statement(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
-    return f"SET {scope} {semi_sync.variable('enabled')} = {value}"
+    return f"SET {scope} {semi_sync.variable_name_for('enabled')} = {value}"
 
 
-def persist_config_marker_statements(server: Facts) -> list[str]:
+def persist_config_marker_statements(server: DatabaseServerFacts) -> list[str]:
     """If the server's configuration file enables semi-sync, return a SET PERSIST statement that
     records this fact in a harmless variable (the semi-sync trace level). Otherwise return no
     statement.
@@ -101,10 +101,10 @@ def persist_config_marker_statements(server: Facts) -> list[str]:
     """
     if server.semi_sync is None or not server.configures_semi_sync:
         return []
-    return [f"SET PERSIST {server.semi_sync.marker} = {DEFAULT_TRACE_LEVEL}"]
+    return [f"SET PERSIST {server.semi_sync.trace_level_variable_name} = {DEFAULT_TRACE_LEVEL}"]
 
 
-def disable_semi_sync_statements(server: Facts) -> list[str]:
+def disable_semi_sync_statements(server: DatabaseServerFacts) -> list[str]:
     """Build the statements that undo `enable_semi_sync_statements`.
 
     They remove all persisted semi-sync settings, except an OFF that overrides the server's
@@ -112,7 +112,7 @@ def disable_semi_sync_statements(server: Facts) -> list[str]:
     """
     if (own := server.semi_sync) is None:
         return []
-    kept = {own.variable("enabled")} if server.configures_semi_sync else set()
+    kept = {own.variable_name_for("enabled")} if server.configures_semi_sync else set()
     return [
         set_semi_sync_statement(own, "OFF", "PERSIST" if kept else "GLOBAL"),
         *(f"RESET PERSIST IF EXISTS {name}" for name in sorted(server.persisted_semi_sync - kept)),
@@ -134,7 +134,9 @@ def candidate_settings(
     return settings
 
 
-def enable_semi_sync_statements(server: Facts, settings: Mapping[str, str]) -> list[str]:
+def enable_semi_sync_statements(
+    server: DatabaseServerFacts, settings: Mapping[str, str]
+) -> list[str]:
     own, scope = server.semi_sync, server.dialect.most_persistent_set_scope
     assert own is not None, "the plugin is installed"
     # After a timeout the server would stay asynchronous until a replica has acknowledged its last
@@ -143,7 +145,8 @@ def enable_semi_sync_statements(server: Facts, settings: Mapping[str, str]) -> l
         [set_semi_sync_statement(own, "OFF")] if own.is_enabled and not own.is_waiting else []
     )
     statements += [
-        f"SET {scope} {own.variable(name)} = {value if value.isdecimal() else quoted(value)}"
+        f"SET {scope} {own.variable_name_for(name)} = "
+        f"{value if value.isdecimal() else quoted(value)}"
         for name, value in settings.items()
     ]
     return [
@@ -157,22 +160,22 @@ def enable_semi_sync_statements(server: Facts, settings: Mapping[str, str]) -> l
 # channels.
 
 
-def start(dialect: Dialect, name: str) -> str:
+def start_channel_statement(dialect: Dialect, name: str) -> str:
     return dialect.statement_for_channel(dialect.start, name)
 
 
-def _allow_applier_statements(server: Facts) -> StatementsWithUndo:
+def _allow_applier_statements(server: DatabaseServerFacts) -> StatementsWithUndo:
     """Build the statement that switches off `tx_read_only` at a former MariaDB source, where the
     setting would stop the applier.
     """
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
-def start_statements(server: Facts, link: ReplicaStatus) -> list[str]:
-    return [*_allow_applier_statements(server), start(server.dialect, link.name)]
+def start_statements(server: DatabaseServerFacts, link: ReplicaStatus) -> list[str]:
+    return [*_allow_applier_statements(server), start_channel_statement(server.dialect, link.name)]
 
 
-def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
+def discards_relay_log(server: DatabaseServerFacts, link: ReplicaStatus) -> bool:
     """Return whether starting this channel would discard its relay log.
 
     MariaDB discards the relay log when a channel that uses GTIDs starts after both its threads
@@ -181,7 +184,9 @@ def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 
-def applying(server: Facts, link: ReplicaStatus) -> StatementsWithUndo:
+def apply_relay_log_statements(
+    server: DatabaseServerFacts, link: ReplicaStatus
+) -> StatementsWithUndo:
     """Build the statements that make a channel apply its relay log without receiving anything
     new.
     """
@@ -190,7 +195,7 @@ def applying(server: Facts, link: ReplicaStatus) -> StatementsWithUndo:
         file, position = link.applied_until
         place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
         statements[dialect.statement_for_channel("CHANGE MASTER", link.name, place)] = [
-            dialect.statement_for_channel(dialect.stop, link.name),
+            dialect.statement_for_channel(dialect.stop_replica_statement, link.name),
             dialect.statement_for_channel(
                 "CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos"
             ),
@@ -199,15 +204,20 @@ def applying(server: Facts, link: ReplicaStatus) -> StatementsWithUndo:
 
 
 def stop_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
-    return [dialect.statement_for_channel(dialect.stop, link.name) for link in links]
+    return [
+        dialect.statement_for_channel(dialect.stop_replica_statement, link.name) for link in links
+    ]
 
 
 def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) -> list[str]:
     """Build the statements that stop the channels' I/O threads and leave their appliers running."""
-    return [dialect.statement_for_channel(dialect.stop, link.name, "IO_THREAD") for link in links]
+    return [
+        dialect.statement_for_channel(dialect.stop_replica_statement, link.name, "IO_THREAD")
+        for link in links
+    ]
 
 
-def can_attach(server: Facts, node: Address) -> bool:
+def can_attach(server: DatabaseServerFacts, node: Address) -> bool:
     """Return whether the server can add a channel to `node`. MariaDB refuses a second channel to
     one address, even if the first is stopped.
     """
@@ -215,12 +225,12 @@ def can_attach(server: Facts, node: Address) -> bool:
     return not (server.dialect.is_mariadb and str(node) in taken)
 
 
-def temporary_channel_name(server: Facts) -> str:
+def temporary_channel_name(server: DatabaseServerFacts) -> str:
     return "" if server.has_one_channel else PROMOTION_CHANNEL_NAME
 
 
 def attach_to_relay_statements(
-    server: Facts,
+    server: DatabaseServerFacts,
     links: Iterable[ReplicaStatus],
     sources: ReplicaSourcesData,
     node: Address,
@@ -233,7 +243,7 @@ def attach_to_relay_statements(
     through the channels in `links`.
     """
     dialect, name = server.dialect, temporary_channel_name(server)
-    *_, attach, starts = attachment.attaching(
+    *_, attach, starts = attachment.attach_replica_statements(
         sources,
         node,
         dialect,
@@ -250,10 +260,12 @@ def attach_to_relay_statements(
     statements = _allow_applier_statements(server)
     for link in links:
         if not link.is_stopped:
-            undo = [] if link.name == name else [start(dialect, link.name)]
-            statements[dialect.statement_for_channel(dialect.stop, link.name)] = undo
+            undo = [] if link.name == name else [start_channel_statement(dialect, link.name)]
+            statements[dialect.statement_for_channel(dialect.stop_replica_statement, link.name)] = (
+                undo
+            )
         if link.name == name:
-            statements[dialect.statement_for_channel(dialect.reset, name)] = []
+            statements[dialect.statement_for_channel(dialect.reset_replica_statement, name)] = []
     statements[attach] = detach_statements(dialect, [name])
     return statements | {starts: []}
 
@@ -263,8 +275,8 @@ def detach_statements(dialect: Dialect, names: Iterable[str]) -> list[str]:
         statement
         for name in names
         for statement in (
-            dialect.statement_for_channel(dialect.stop, name),
-            dialect.statement_for_channel(dialect.reset, name, "ALL"),
+            dialect.statement_for_channel(dialect.stop_replica_statement, name),
+            dialect.statement_for_channel(dialect.reset_replica_statement, name, "ALL"),
         )
     ]
 

@@ -14,8 +14,8 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.contents import list_user_tables
 from kingbus.procedures.shared.channels import (
     Channel,
-    History,
     Origin,
+    SourceLineage,
     Upstream,
     identify_connected_server,
     must_sole_channel_be_from_source,
@@ -24,10 +24,10 @@ from kingbus.procedures.shared.channels import (
 from kingbus.procedures.shared.observations import RelayState, is_temporary
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.servers.server_info import parse_gtid_owned
 from kingbus.state.choice import select_gtids_written_by
 
@@ -47,29 +47,31 @@ def executed_at(server: Server) -> GtidSet:
     return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
 
 
-def place_of(server: Server) -> str:
+def read_reported_host_and_port(server: Server) -> str:
     """Read the host name and port that a server reports, which distinguish it from another server
     with the same server id.
     """
     return "{}:{}".format(*server.rows("SELECT @@GLOBAL.hostname, @@GLOBAL.port")[0])
 
 
-def build_source_history(relay: RelayState, gtids: GtidSet, source_place: str = "") -> History:
+def build_source_history(
+    relay: RelayState, gtids: GtidSet, source_place: str = ""
+) -> SourceLineage:
     """Build the description of the relay's source against which replication channels are
     classified. `gtids` are the GTIDs of the source and the relay.
     """
     source = frozenset({relay.source, relay.source_uuid}) - {""}
-    return History(
-        gtids=gtids,
+    return SourceLineage(
+        source_gtids=gtids,
         relay=relay.own,
-        source=source,
-        former_sources=(relay.retired | relay.upstream) - source - {""},
-        source_place=source_place,
+        source_identifiers=source,
+        former_source_identifiers=(relay.retired | relay.upstream) - source - {""},
+        source_host_and_port=source_place,
     )
 
 
 def classify_replication_channels(
-    server: Server, facts: Facts, account: Account, history: History
+    server: Server, facts: DatabaseServerFacts, account: OperatorAccount, history: SourceLineage
 ) -> list[Channel]:
     """Classify a server's replication channels by origin, leaving out the temporary channels of
     kingbus.
@@ -84,7 +86,7 @@ def classify_replication_channels(
 
     links = [link for link in facts.links if not is_temporary(link)]
     found = [
-        classify_channel_origin(Channel(link=link, seen=_received_gtids(server, link)))
+        classify_channel_origin(Channel(link=link, received_gtids=_received_gtids(server, link)))
         for link in links
     ]
     has_source = any(each.delivers_source_transactions for each in found)
@@ -97,7 +99,7 @@ def classify_replication_channels(
         if not (is_settled or is_direct or channel.origin is Origin.RELAY):
             upstreams = tuple(_walk_upstream_servers(channel.link, account, history))
             found[number] = classify_channel_origin(replace(channel, upstreams=upstreams))
-    foreign = facts.executed.subtract(history.gtids)
+    foreign = facts.executed.subtract(history.source_gtids)
     if must_sole_channel_be_from_source(
         found, foreign.subtract(select_gtids_written_by(facts.uuid, foreign))
     ):
@@ -129,7 +131,7 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
 
 
 def _walk_upstream_servers(
-    link: ReplicaStatus, account: Account, history: History
+    link: ReplicaStatus, account: OperatorAccount, history: SourceLineage
 ) -> Iterator[Upstream]:
     """Yield the chain of servers from a channel's upstream server towards the source, as far as
     they answer.
@@ -140,7 +142,9 @@ def _walk_upstream_servers(
             return
         yield upstream
         feeding = list_channels_from_source(upstream.facts, history)
-        if upstream.facts.uuid in history.source or not upstream.gtids.overlaps(history.gtids):
+        if upstream.facts.uuid in history.source_identifiers or not upstream.gtids.overlaps(
+            history.source_gtids
+        ):
             return
         is_mariadb = upstream.facts.dialect.is_mariadb
         if len(feeding) != 1 or _leads_to_source_or_relay(
@@ -150,7 +154,9 @@ def _walk_upstream_servers(
         (link,) = feeding
 
 
-def list_channels_from_source(facts: Facts, history: History) -> list[ReplicaStatus]:
+def list_channels_from_source(
+    facts: DatabaseServerFacts, history: SourceLineage
+) -> list[ReplicaStatus]:
     """List the replication channels through which the server in `facts` may receive the source's
     transactions. These are its channels to the source or the relay, or else all channels that have
     not received only unrelated GTIDs.
@@ -162,24 +168,30 @@ def list_channels_from_source(facts: Facts, history: History) -> list[ReplicaSta
         if _leads_to_source_or_relay(each, history, is_mariadb=is_mariadb)
     ]
     return home or [
-        each for each in facts.links if not each.received or each.received.overlaps(history.gtids)
+        each
+        for each in facts.links
+        if not each.received or each.received.overlaps(history.source_gtids)
     ]
 
 
-def _leads_to_source_or_relay(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> bool:
+def _leads_to_source_or_relay(
+    link: ReplicaStatus, history: SourceLineage, *, is_mariadb: bool
+) -> bool:
     name = identify_connected_server(link, is_mariadb=is_mariadb) or link.address
-    return name in history.source | history.relay
+    return name in history.source_identifiers | history.relay
 
 
 def _query_upstream_server(
-    link: ReplicaStatus, account: Account, history: History
+    link: ReplicaStatus, account: OperatorAccount, history: SourceLineage
 ) -> Upstream | None:
     """Query the server from which a channel replicates. Return None if that server cannot be
     queried.
     """
     with (
         suppress(KingbusError),
-        closing(account.at(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as other,
+        closing(
+            account.create_server_connection(link.address, seconds=LOGIN_TIMEOUT_SECONDS)
+        ) as other,
     ):
         facts = look(other)
         # Check that this is the replica's upstream server, because the address may lead elsewhere
@@ -190,7 +202,14 @@ def _query_upstream_server(
         }:
             return None
         gtids = executed_at(other)
-        is_between = facts.uuid not in history.source and gtids.overlaps(history.gtids)
+        is_between = facts.uuid not in history.source_identifiers and gtids.overlaps(
+            history.source_gtids
+        )
         tables = frozenset(list_user_tables(other)) if is_between else frozenset()
-        return Upstream(facts=facts, gtids=gtids, place=place_of(other), tables=tables)
+        return Upstream(
+            facts=facts,
+            gtids=gtids,
+            host_and_port=read_reported_host_and_port(other),
+            tables=tables,
+        )
     return None

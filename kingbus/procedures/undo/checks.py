@@ -5,10 +5,10 @@ from itertools import chain
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.found import FoundTransaction, is_in_gtid_set
 from kingbus.procedures.undo import hazards, rights
-from kingbus.procedures.undo.plans import Plan, UndoOptions
+from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
 from kingbus.procedures.undo.reports import UndoReport, format_row_count
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.table_work import TableUndo
@@ -17,13 +17,13 @@ from kingbus.statements.statement import INSERT, UPDATE
 from kingbus.texts import escape_and_truncate
 
 
-class Checks:
+class UndoSafetyChecks:
     """The safety checks of an undo. The methods raise KingbusError to refuse the undo, and add
     warnings to the report.
     """
 
     def __init__(
-        self, session: Session, options: UndoOptions, report: UndoReport, plan: Plan
+        self, session: Session, options: UndoOptions, report: UndoReport, plan: UndoPlan
     ) -> None:
         self._session = session
         self._options = options
@@ -38,7 +38,7 @@ class Checks:
                 raise KingbusError(
                     f"{session.address} has not executed {transaction['gtid']}", hint=hint
                 )
-        read_only, logs, format_, server_id = session.ask(
+        read_only, logs, format_, server_id = session.query_rows(
             "SELECT @@read_only, @@log_bin AND @@sql_log_bin, @@binlog_format, @@server_id"
         )[0]
         wrong = ""
@@ -46,7 +46,9 @@ class Checks:
             wrong = "is read-only"
         elif not logs:
             wrong = "writes no binary log, so an undo would not replicate"
-        elif found[-1]["server_id"] != server_id and (sources := session.sources()):
+        elif found[-1]["server_id"] != server_id and (
+            sources := session.list_replication_sources()
+        ):
             wrong = f"is set up as a replica of {sources[0]}, which would keep the mistake"
         if wrong:
             raise KingbusError(f"{session.address} {wrong}", hint=hint)
@@ -62,26 +64,26 @@ class Checks:
                 raise
 
     def collect_hazards(self) -> Iterable[hazards.Hazard]:
-        yield from self._plan.of_ddl
+        yield from self._plan.ddl_hazards
         yield from hazards.migration_hazards(self._plan.migrations)
-        unread = (work.logged.unread.items() for work in self._plan.tables)
+        unread = (work.logged.unreadable_table_reasons.items() for work in self._plan.tables)
         yield from hazards.unread_table_hazards(dict(chain.from_iterable(unread)))
         tables = [work.shape.table for work in self._plan.tables]
         for work in self._plan.tables:
             logged = work.logged
             yield from hazards.cascade_hazards(
-                work.shape, logged.use.cascading, logged.updated, tables
+                work.shape, logged.use.cascading_kinds, logged.updated, tables
             )
-            yield from hazards.trigger_hazards(work.shape, work.fired, self._plan.shadows)
+            yield from hazards.trigger_hazards(work.shape, work.fired, self._plan.shadow_tables)
 
     def warnings(self) -> Iterable[str]:
         report = self._report
         yield from (
             hazard.text
             for hazard in self.collect_hazards()
-            if hazard.option in self._options.accepted
+            if hazard.option in self._options.accepted_risk_options
         )
-        yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
+        yield from (it.warning for it in self._plan.migrations if not it.needs_restored_rows)
         yield from self._skipped_check_warnings()
         for work, found in zip(self._plan.tables, report.tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
@@ -89,15 +91,19 @@ class Checks:
                     f"the undo restores deleted rows of {found.table} although other rows had "
                     f"their keys after the deletion, such as {escape_and_truncate(key, 100)}"
                 )
-        if report.differing and report.planned and self._plan.triggers_may_write_rows:
+        if (
+            report.rows_changed_since_count
+            and report.planned_row_count
+            and self._plan.triggers_may_write_rows
+        ):
             yield (
                 "the undo skips some rows, but rows that triggers maintain, such as sums, are "
                 "fully restored if they have not changed since; they may then not match the "
                 "skipped rows"
             )
         if (
-            self._plan.is_first
-            and not report.planned
+            self._plan.was_never_undone
+            and not report.planned_row_count
             and any(table.undone for table in report.tables)
         ):
             yield (
@@ -109,16 +115,19 @@ class Checks:
         """Yield a warning for each safety check that the undo could not make, either because
         `--values-only` disables it or because the database user lacks a privilege.
         """
-        if hazards.VALUES_ONLY_OPTION in self._options.accepted:
+        if hazards.VALUES_ONLY_OPTION in self._options.accepted_risk_options:
             yield (
                 "later changes were not followed in the binlog, so the undo may change a newer "
                 "row that has the same key and values; a dry run without --values-only lists "
                 "such rows"
             )
         assert self._plan.catalogue is not None
-        if not self._plan.catalogue.grants.allow("SELECT") and any(
+        if not self._plan.catalogue.grants.has_privilege("SELECT") and any(
             work.logged.use.kinds != {UPDATE}
-            or any(work.stage.moves(work.logged.places.keys() & key) for key in work.shape.unique)
+            or any(
+                work.stage.restores_any_column(work.logged.places.keys() & key)
+                for key in work.shape.unique_keys
+            )
             for work in self._plan.tables
         ):
             yield (
@@ -126,11 +135,11 @@ class Checks:
                 "see; to check them, make a dry run as a user with SELECT ON *.*"
             )
 
-    def judge(self) -> None:
+    def refuse_if_unsafe(self) -> None:
         report, options = self._report, self._options
-        if self._plan.is_last:
+        if self._plan.undoes_latest_transactions:
             self._check_rows_unchanged()
-        is_undone = not report.planned and any(
+        is_undone = not report.planned_row_count and any(
             work.shape.key and found.undone
             for work, found in zip(self._plan.tables, report.tables, strict=True)
         )
@@ -139,9 +148,11 @@ class Checks:
             work.check(is_proven_undone=is_undone)
             work.check_parents(changed=changed)
         report.warnings += self.warnings()
-        against = [h for h in self.collect_hazards() if h.option not in options.accepted]
-        if report.differing and not options.skips_changed:
-            text = f"{format_row_count(report.differing)} changed since the mistake"
+        against = [
+            h for h in self.collect_hazards() if h.option not in options.accepted_risk_options
+        ]
+        if report.rows_changed_since_count and not options.skips_changed_rows:
+            text = f"{format_row_count(report.rows_changed_since_count)} changed since the mistake"
             if ties := sorted(
                 {tie for work in self._plan.tables for tie in work.foreign_key_skip_reasons}
             ):
@@ -159,7 +170,7 @@ class Checks:
     def check_rows_added_by_triggers(self, work: TableUndo, count: int) -> None:
         table = work.shape.table
         if INSERT in work.planned:
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"rows of {table} would be there twice after the undo: it restores them, and "
                 "triggers insert them again with other keys or values"
             )
@@ -177,7 +188,9 @@ class Checks:
         """
         options, warnings = self._options, self._report.warnings
         found = list(self.collect_hazards())
-        _refuse_if_hazardous([hazard for hazard in found if hazard.option not in options.accepted])
+        _refuse_if_hazardous(
+            [hazard for hazard in found if hazard.option not in options.accepted_risk_options]
+        )
         texts = [hazard.text for hazard in found]
         if doubt := self.describe_rollback_risk():
             texts.append(
@@ -204,7 +217,7 @@ class Checks:
         """
         for work, found in zip(self._plan.tables, self._report.tables, strict=True):
             if found.undone or found.changed:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"rows of {found.table} are not as these transactions left them, so the "
                     "transactions cannot be undone exactly"
                     if work.shape.key
@@ -215,7 +228,7 @@ class Checks:
 
 def _refuse_if_hazardous(against: Sequence[hazards.Hazard]) -> None:
     if against:
-        raise RefusedError(
+        raise UndoRefusedError(
             "; ".join(h.text for h in against),
-            hint="; ".join(dict.fromkeys(f"{h.option} {h.does}" for h in against)),
+            hint="; ".join(dict.fromkeys(f"{h.option} {h.option_effect}" for h in against)),
         )

@@ -9,11 +9,11 @@ from itertools import chain
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
-from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
-from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.spools import group_by_table_map
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.shapes import TableStructure
@@ -25,63 +25,83 @@ from kingbus.statements.statement import Table
 def check_former_definitions(
     session: Session,
     shape: TableStructure,
-    mistake: Mistake,
-    later: LaterLog,
+    mistake: UnwantedTransactions,
+    later: LaterChangeCollector,
     decoders: RowDecoderCache,
 ) -> None:
-    """Raise RefusedError if the undo would write an ambiguous value, or use one to find a row.
+    """Raise UndoRefusedError if the undo would write an ambiguous value, or use one to find a row.
 
     A value is ambiguous if its meaning depends on an unknown former column definition.
     """
     table, in_place = shape.table, dict[int, bool]()
     for runs in (
-        group_by_table_map(mistake.runs(table)) if mistake.course(table).changes_columns else ()
+        group_by_table_map(mistake.iter_row_event_groups(table))
+        if mistake.schema_history(table).changes_columns
+        else ()
     ):
-        decoder = decoders.of(table, runs[0].table_map, runs[0].point)
+        decoder = decoders.decoder_for_table_map(table, runs[0].table_map, runs[0].ddl_position)
         for unknown in decoder.unknown_definitions:
-            if (point := unknown.step.point) not in in_place:
+            if (point := unknown.first_altering_step.history_position) not in in_place:
                 in_place[point] = _alter_kept_stored_values(session, shape, mistake, later, point)
         if not (
-            doubts := [it for it in decoder.unknown_definitions if not in_place[it.step.point]]
+            doubts := [
+                it
+                for it in decoder.unknown_definitions
+                if not in_place[it.first_altering_step.history_position]
+            ]
         ):
             continue
         events = decoder.decode_all([event for run in runs for event in run.events])
         for before, after in chain.from_iterable(map(row_changes_of_event, events)):
             for unknown in doubts:
-                former, left = (image[unknown.place] if image else "" for image in (before, after))
-                finds_row = not shape.key or unknown.then.name.lower() in shape.key
+                former, left = (
+                    image[unknown.current_column_index] if image else ""
+                    for image in (before, after)
+                )
+                finds_row = (
+                    not shape.key or unknown.assumed_old_definition.name.lower() in shape.key
+                )
                 needed = (former, left) if finds_row else (former,) if former != left else ()
                 if any(is_value_ambiguous(unknown, value) for value in needed):
                     hint = "binlog_row_metadata=FULL prevents this for future changes"
-                    if not session.grants().allow("PROCESS"):
+                    if not session.grants().has_privilege("PROCESS"):
                         hint += (
                             "; with the PROCESS privilege, InnoDB may show that no value changed"
                         )
-                    raise RefusedError(unknown.refusal, hint=hint)
+                    raise UndoRefusedError(unknown.refusal_message, hint=hint)
 
 
 def _alter_kept_stored_values(
-    session: Session, shape: TableStructure, mistake: Mistake, later: LaterLog, point: int
+    session: Session,
+    shape: TableStructure,
+    mistake: UnwantedTransactions,
+    later: LaterChangeCollector,
+    point: int,
 ) -> bool:
     """Tell whether the server proves that the table was not rewritten by the DDL statement with
     index `point`, or by any later statement.
 
     An ALTER TABLE that does not rewrite the table cannot have changed its stored values.
     """
-    table, course = shape.table, mistake.course(shape.table)
+    table, course = shape.table, mistake.schema_history(shape.table)
     if _table_id_predates_ddl(session, table, mistake.timeline, point):
         return True
     # The table counts as unwritten since the ALTER TABLE only if, among other conditions, no column
     # was added, dropped or moved. For such a change MariaDB writes a hidden metadata row, which
     # advances the table's UPDATE_TIME.
-    columns = trace_column_changes(step for step in course.steps if step.point >= point)
+    columns = trace_column_changes(step for step in course.steps if step.history_position >= point)
     is_untouched = (
         later.is_whole
         and table not in later.unread
-        and not course.shadows
-        and not any(key.may_change_rows for key in shape.parents)
-        and all(each.old and not each.displaced_by for each in columns)
-        and all(run.point <= point for run in chain(mistake.runs(table), later.runs(table)))
+        and not course.shadow_table_names
+        and not any(key.may_change_rows for key in shape.foreign_keys_to_parents)
+        and all(each.old_name and not each.moved_or_dropped_by for each in columns)
+        and all(
+            run.ddl_position <= point
+            for run in chain(
+                mistake.iter_row_event_groups(table), later.iter_row_event_groups(table)
+            )
+        )
     )
     return _update_time_predates_ddl(
         session, table, mistake.timeline, point, is_untouched=is_untouched
@@ -101,7 +121,7 @@ def _table_id_predates_ddl(
     view = "innodb_tables" if session.is_mysql_8 else "innodb_sys_tables"
     try:
         ids = dict(
-            session.ask(
+            session.query_rows(
                 "SELECT SUBSTRING_INDEX(name, '#', 1), MIN(table_id)"  # noqa: S608 - constants
                 f" FROM information_schema.{view} WHERE name LIKE %s GROUP BY 1",
                 (f"{table.schema}/%",),
@@ -112,7 +132,7 @@ def _table_id_predates_ddl(
     if timeline.unseen or (own := ids.get(f"{table.schema}/{table.name}")) is None:
         return False
     start = timeline.ddl[point].header.timestamp
-    older = session.ask(
+    older = session.query_rows(
         "SELECT table_name FROM information_schema.tables"
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
         (table.schema, start),
@@ -120,7 +140,11 @@ def _table_id_predates_ddl(
     # An older table with a higher InnoDB ID is proof only if no recent DDL may have given that
     # table a new ID. Its creation time cannot show this, because the time has only whole seconds
     # and TRUNCATE does not change it. So collect the recent DDL statements.
-    since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
+    since = [
+        it.statement
+        for at, it in enumerate(timeline.ddl)
+        if at >= point or it.end_timestamp > start
+    ]
     return any(
         not any(each.may_change_table(Table(table.schema, name)) for each in since)
         for (name,) in older
@@ -144,7 +168,7 @@ def _update_time_predates_ddl(
         1 if is_untouched and (session.is_mysql_8 or session.is_mariadb) else 0
     )
     return bool(
-        session.ask(
+        session.query_rows(
             "SELECT 1 FROM information_schema.tables WHERE table_schema = %s AND table_name = %s"
             " AND engine = 'InnoDB' AND UNIX_TIMESTAMP(update_time) < %s AND @@server_id = %s",
             (table.schema, table.name, end, header.server_id),

@@ -4,7 +4,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_OPTION, DataMigration
+from kingbus.procedures.mistakes.data_migrations import (
+    ACCEPT_DEPENDENT_OPTION,
+    SuspectedDataMigration,
+)
 from kingbus.procedures.mistakes.shapes import TableStructure, quote_table_name
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
@@ -20,12 +23,12 @@ VALUES_ONLY_OPTION: Final = "--values-only"
 class Hazard:
     """A reason to refuse an undo, unless the operator accepts the risk by passing `option`.
 
-    `text` describes the risk, and `does` describes the effect of the option.
+    `text` describes the risk, and `option_effect` describes the effect of the option.
     """
 
     text: str
     option: str
-    does: str
+    option_effect: str
 
 
 REWRITTEN_ROWS_HAZARD: Final = Hazard(
@@ -49,13 +52,15 @@ def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
         )
 
 
-def migration_hazards(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
+def migration_hazards(migrations: Iterable[SuspectedDataMigration]) -> Iterator[Hazard]:
     """Yield a reason to refuse the undo for each later backfill that ran while the rows to restore
     were missing or wrong.
     """
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (
-        Hazard(it.text, ACCEPT_DEPENDENT_OPTION, does) for it in migrations if it.is_dependent
+        Hazard(it.description, ACCEPT_DEPENDENT_OPTION, does)
+        for it in migrations
+        if it.needs_restored_rows
     )
 
 
@@ -69,7 +74,7 @@ def trigger_hazards(
     harmless because it repeats the undo in the copy.
     """
     does = "lets triggers run, and keeps what they write to other rows"
-    if kinds and not shape.shows_triggers:
+    if kinds and not shape.are_triggers_visible:
         grant = f"GRANT TRIGGER ON {quote_table_name(shape.table)}"
         text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
         yield Hazard(text, RUN_TRIGGERS_OPTION, does)
@@ -89,8 +94,8 @@ def keys_cascading_update(
     """
     return [
         key
-        for key in shape.children
-        if UPDATE in kinds and key.on_update and set(key.referenced) & set(updated)
+        for key in shape.foreign_keys_from_children
+        if UPDATE in kinds and key.on_update and set(key.referenced_columns) & set(updated)
     ]
 
 
@@ -107,12 +112,12 @@ def cascade_hazards(
     tables that the transactions changed. A cascaded update is harmless if each child row still has
     exactly one parent and is not itself restored, because the undo then cascades too.
     """
-    lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
+    lossy = [key for key in shape.foreign_keys_from_children if DELETE in kinds and key.on_delete]
     for key in keys_cascading_update(shape, kinds, updated):
-        is_unique = any(set(unique) <= set(key.referenced) for unique in shape.unique)
-        if not is_unique or any(map(updated.get, key.referenced)):
+        is_unique = any(set(unique) <= set(key.referenced_columns) for unique in shape.unique_keys)
+        if not is_unique or any(map(updated.get, key.referenced_columns)):
             lossy.append(key)
-        reached = _find_cascading_foreign_keys(key, shape.descendants)
+        reached = _find_cascading_foreign_keys(key, shape.descendant_foreign_keys)
         lossy += [link for link in reached if link.on_update != "CASCADE" or link.child in tables]
     for key in dict.fromkeys(lossy):
         yield _make_cascade_hazard(
@@ -162,5 +167,5 @@ def _find_cascading_foreign_keys(
         if (key := ahead.pop()).on_update and key not in reached:
             reached.append(key)
             below = (link for link in keys if link.parent == key.child)
-            ahead += [link for link in below if set(link.referenced) & set(key.columns)]
+            ahead += [link for link in below if set(link.referenced_columns) & set(key.columns)]
     return reached

@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kingbus.procedures.mistakes.data_migrations import DataMigration
-from kingbus.procedures.mistakes.selection import Selection
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
+from kingbus.procedures.mistakes.data_migrations import SuspectedDataMigration
+from kingbus.procedures.mistakes.selection import TransactionSelection
+from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure
 from kingbus.procedures.undo import hazards
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.statements.statement import Table
@@ -15,38 +15,38 @@ from kingbus.statements.statement import Table
 class UndoOptions:
     """The options of `kingbus recover undo`.
 
-    `accepted` contains the options with which the operator accepts hazards (see `hazards`). `limit`
-    is the maximum number of rows that the report lists for each table.
+    `accepted_risk_options` contains the options with which the operator accepts hazards (see
+    `hazards`). `limit` is the maximum number of rows that the report lists for each table.
     """
 
-    selection: Selection
-    applies: bool
-    skips_changed: bool
-    accepted: frozenset[str]
+    selection: TransactionSelection
+    applies_changes: bool
+    skips_changed_rows: bool
+    accepted_risk_options: frozenset[str]
     limit: int
-    along: Sequence[str] = ()
+    extra_statements: Sequence[str] = ()
     """Additional SQL statements that are committed in the same transaction as the undo."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Plan:
+class UndoPlan:
     """The tables, risks and sizes that an undo learns from the binlog and the server before it
     compares rows.
 
-    `own_size` is the size in bytes of the row events to undo. `size` also includes the row events
-    of later transactions.
+    `undo_event_bytes` is the size in bytes of the row events to undo. `total_event_bytes` also
+    includes the row events of later transactions.
     """
 
     tables: list[TableUndo] = field(default_factory=list)
-    own_size: int = 0
-    size: int = 0
-    is_first: bool = False
+    undo_event_bytes: int = 0
+    total_event_bytes: int = 0
+    was_never_undone: bool = False
     """Whether the binlog proves that no earlier undo has reverted the selected transactions."""
-    is_last: bool = False
+    undoes_latest_transactions: bool = False
     """Whether the transactions to undo are the last that the server has executed."""
-    of_ddl: list[hazards.Hazard] = field(default_factory=list)
-    migrations: list[DataMigration] = field(default_factory=list)
-    shadows: set[Table] = field(default_factory=set)
+    ddl_hazards: list[hazards.Hazard] = field(default_factory=list)
+    migrations: list[SuspectedDataMigration] = field(default_factory=list)
+    shadow_tables: set[Table] = field(default_factory=set)
     """The shadow tables that running online schema changes are filling with the rows of the tables
     to undo.
     """
@@ -54,7 +54,7 @@ class Plan:
     """For each table to undo that may be a copy of another table, the definitions of the tables
     that it may have been copied from.
     """
-    catalogue: Catalogue | None = None
+    catalogue: SchemaReader | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False
 
     @property

@@ -7,7 +7,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.data_migrations import DataMigrationFinder
-from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.former_keys import (
@@ -22,17 +22,17 @@ from kingbus.procedures.mistakes.log.found import (
     gtid_set_of_transactions,
     transaction_time,
 )
-from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.needed_columns import skip_uncertain_columns
 from kingbus.procedures.mistakes.migrations import read_ddl_timeline
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name
-from kingbus.procedures.progress import Update, begin_phase
+from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure, quote_table_name
+from kingbus.procedures.progress import ProgressBarUpdate, begin_phase
 from kingbus.procedures.undo import hazards, rights, triggers
-from kingbus.procedures.undo.checks import Checks
+from kingbus.procedures.undo.checks import UndoSafetyChecks
 from kingbus.procedures.undo.former_definitions import check_former_definitions
-from kingbus.procedures.undo.plans import Plan, UndoOptions
+from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.rotations import check_table_rotation
 from kingbus.procedures.undo.session import Session
@@ -40,48 +40,54 @@ from kingbus.procedures.undo.shadow_tables import ShadowTables
 from kingbus.procedures.undo.swaps import check_swapped_table_copies
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.procedures.undo.unknown_copies import find_original_tables
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.statements.statement import DELETE, INSERT, Table
 from kingbus.texts import escape_and_truncate
 
 
-class Preparation:
+class UndoPlanner:
     """Performs the first phase of `kingbus recover undo`: reads the selected transactions, later
     DDL and the table definitions, and fills in the undo's plan and report. No row is changed.
     """
 
     def __init__(
-        self, session: Session, options: UndoOptions, report: UndoReport, plan: Plan
+        self, session: Session, options: UndoOptions, report: UndoReport, plan: UndoPlan
     ) -> None:
         self._session = session
         self._options = options
         self._report = report
         self._plan = plan
-        self._checks = Checks(session, options, report, plan)
+        self._checks = UndoSafetyChecks(session, options, report, plan)
 
-    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: Update) -> None:
+    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
         """Read the selected transactions into `file`, and load the definitions of their tables."""
         session, report = self._session, self._report
-        executed = session.executed()
-        lacking = history.lacking(executed, is_mariadb=session.is_mariadb)
-        selected = history.select(self._options.selection, report.selection, lacking)
+        executed = session.read_executed_gtids()
+        lacking = history.wait_and_get_missing_gtids(executed, is_mariadb=session.is_mariadb)
+        selected = history.find_selected_transactions(
+            self._options.selection, report.selection, lacking
+        )
         found = {transaction["gtid"]: transaction for transaction in selected}
         report.gtids = list(reversed(found))
         self._checks.check_server(list(found.values()), executed)
-        ignores_case = bool(session.ask("SELECT @@lower_case_table_names")[0][0])
+        ignores_case = bool(session.query_rows("SELECT @@lower_case_table_names")[0][0])
         timeline = read_ddl_timeline(
             history, selected, report.selection.tables, executed, ignores_case=ignores_case
         )
-        mistake = Mistake(file, timeline)
+        mistake = UnwantedTransactions(file, timeline)
         size = sum(transaction["size"] for transaction in found.values())
-        history.read(list(found.values()), mistake, begin_phase(bar, "reading the log", size))
-        self._plan.own_size = mistake.spool.size
+        history.stream_transactions(
+            list(found.values()), mistake, begin_phase(bar, "reading the log", size)
+        )
+        self._plan.undo_event_bytes = mistake.spool.size
         self._check_transactions_have_rows(found, mistake)
-        catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
-        shadow_tables = ShadowTables(mistake, catalogue, session.ask)
+        catalogue = SchemaReader(
+            session.query_rows, session.grants(), is_mariadb=session.is_mariadb
+        )
+        shadow_tables = ShadowTables(mistake, catalogue, session.query_rows)
         report.notes += shadow_tables.exclude_shadow_tables()
-        self._plan.shadows = shadow_tables.shadows
+        self._plan.shadow_tables = shadow_tables.shadows
         self._check_later_ddl(mistake)
         # The table definitions are read before the last search for DDL, and again under lock, so
         # that no DDL statement goes unnoticed.
@@ -95,9 +101,13 @@ class Preparation:
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
         if "connection" not in self._options.selection.conditions:
-            self._plan.originals = find_original_tables(mistake, shapes, catalogue, session.ask)
-        searched, executed = executed, session.executed()
-        lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
+            self._plan.originals = find_original_tables(
+                mistake, shapes, catalogue, session.query_rows
+            )
+        searched, executed = executed, session.read_executed_gtids()
+        lacking = lacking or history.wait_and_get_missing_gtids(
+            executed, is_mariadb=session.is_mariadb
+        )
         _check_no_recent_ddl(history, executed.subtract(searched), shapes)
         self._check_former_foreign_keys(mistake, shapes, catalogue)
         unseen = timeline.unseen
@@ -106,34 +116,42 @@ class Preparation:
             report.warnings.append(
                 f"{unseen}, so later DDL and changes of keys may have gone unnoticed by this undo"
             )
-        later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
+        later = LaterChangeCollector(
+            mistake, (key for shape in shapes for key in shape.foreign_keys_to_parents)
+        )
         others = executed.subtract(gtid_set_of_transactions(selected))
-        if hazards.VALUES_ONLY_OPTION not in self._options.accepted:
+        if hazards.VALUES_ONLY_OPTION not in self._options.accepted_risk_options:
             history.read_later_transactions(found[report.gtids[-1]], later, bar)
             self._plan.is_written_since = lambda table: any(
-                history.after(selected[0], others, page=1, table=format_table_patterns([table]))
+                history.iter_transactions_after(
+                    selected[0], others, page=1, table=format_table_patterns([table])
+                )
             )
             later.check_indirect_writes(catalogue)
             later.is_whole = not unseen
             later.unread |= dict(_find_altered_parent_tables(shapes, mistake))
-        self._plan.size = mistake.spool.size
-        self._plan.is_first = later.proves_no_earlier_undo
+        self._plan.total_event_bytes = mistake.spool.size
+        self._plan.was_never_undone = later.proves_no_earlier_undo
         for table, use in mistake.uses.items():
             first, steps = (
                 found[use.gtids[0]],
-                timeline.course(use.names[use.point], use.point).steps,
+                timeline.schema_history(
+                    use.names_by_ddl_position[use.first_ddl_position], use.first_ddl_position
+                ).steps,
             )
             known = [
                 transaction_time(first).timestamp(),
-                *(timeline.ddl[it.point].ended for it in steps),
+                *(timeline.ddl[it.history_position].end_timestamp for it in steps),
             ]
             if self._is_table_created_after(table, max(known)):
-                stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
+                stamp = EventHeader.decode(
+                    next(mistake.iter_row_event_groups(table)).events[0]
+                ).timestamp
                 self._report_unlogged_ddl(table, first, stamp, history, is_log_whole=not unseen)
         decoders = self._add_tables_to_plan(catalogue, shapes, mistake, later)
         for shape in shapes:
             report.warnings += check_table_rotation(
-                session, catalogue, shape, mistake.course(shape.table)
+                session, catalogue, shape, mistake.schema_history(shape.table)
             )
             check_former_definitions(session, shape, mistake, later, decoders)
         self._find_migrations(history, decoders, found, others)
@@ -153,11 +171,13 @@ class Preparation:
 
         def columns_of(hit: FoundTransaction, logged: Table, table_map: bytes) -> Sequence[str]:
             point = timeline.ddl_position_of(hit)
-            table = timeline.present(logged, point) or logged
+            table = timeline.current_table_name(logged, point) or logged
             names = [each.name.lower() for each in columns[table]]
             try:
-                mapping = decoders.mapping(table, table_map, point, decoders.only.get(table, ()))
-            except InexactError:
+                mapping = decoders.map_to_current_columns(
+                    table, table_map, point, decoders.only.get(table, ())
+                )
+            except NotReproducibleInSqlError:
                 return ()
             return ["" if at is None else names[at] for at in mapping.places] if mapping else names
 
@@ -178,24 +198,28 @@ class Preparation:
                     history, session, logged, decoders, others
                 )
 
-    def prepare_last_transactions(self, mistake: Mistake) -> None:
+    def prepare_last_transactions(self, mistake: UnwantedTransactions) -> None:
         """Prepare to undo the server's last transactions, which exist only in its own binary
         log.
         """
         session = self._session
-        catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+        catalogue = SchemaReader(
+            session.query_rows, session.grants(), is_mariadb=session.is_mariadb
+        )
         shapes = self._read_definitions(catalogue, list(mistake.uses))
-        later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
-        later.is_whole = self._plan.is_last = True
-        self._plan.own_size = self._plan.size = mistake.spool.size
+        later = LaterChangeCollector(
+            mistake, (key for shape in shapes for key in shape.foreign_keys_to_parents)
+        )
+        later.is_whole = self._plan.undoes_latest_transactions = True
+        self._plan.undo_event_bytes = self._plan.total_event_bytes = mistake.spool.size
         self._add_tables_to_plan(catalogue, shapes, mistake, later)
 
     def _add_tables_to_plan(
         self,
-        catalogue: Catalogue,
+        catalogue: SchemaReader,
         shapes: Sequence[TableStructure],
-        mistake: Mistake,
-        later: LaterLog,
+        mistake: UnwantedTransactions,
+        later: LaterChangeCollector,
     ) -> RowDecoderCache:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
@@ -208,7 +232,7 @@ class Preparation:
             skip_uncertain_columns(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
             logged = TableChangeDecoder(
-                mistake, later, shape, decoders, session.ask, self._options.limit
+                mistake, later, shape, decoders, session.query_rows, self._options.limit
             )
             self._plan.tables.append(
                 TableUndo(session, logged, number, self._checks.check_hazards_accepted)
@@ -217,21 +241,28 @@ class Preparation:
                 f"trigger {trigger.name} on {trigger.kind.upper()} of {shape.table}"
                 for trigger in shape.triggers
             ]
-        keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
+        keys = (
+            key
+            for shape in shapes
+            for key in (*shape.foreign_keys_from_children, *shape.foreign_keys_to_parents)
+        )
         report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
         return decoders
 
-    def _check_later_ddl(self, mistake: Mistake) -> None:
+    def _check_later_ddl(self, mistake: UnwantedTransactions) -> None:
         """Refuse the undo if the text of later DDL shows that it may have changed a table's
         rows.
         """
         for use in mistake.uses.values():
-            for point, name in use.names.items():
-                if doubts := mistake.timeline.course(name, point).doubts:
-                    raise RefusedError(f"{name} {doubts[0]}")
+            for point, name in use.names_by_ddl_position.items():
+                if doubts := mistake.timeline.schema_history(name, point).row_change_reasons:
+                    raise UndoRefusedError(f"{name} {doubts[0]}")
 
     def _check_former_foreign_keys(
-        self, mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue
+        self,
+        mistake: UnwantedTransactions,
+        shapes: Sequence[TableStructure],
+        catalogue: SchemaReader,
     ) -> None:
         """Record a reason to refuse the undo if a DELETE may have cascaded through foreign keys
         that have since been dropped or replaced.
@@ -240,8 +271,12 @@ class Preparation:
         such a cascade.
         """
         timeline = mistake.timeline
-        uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
-        names = {name for table, use in uses.items() for name in (table, *use.names.values())}
+        uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading_kinds}
+        names = {
+            name
+            for table, use in uses.items()
+            for name in (table, *use.names_by_ddl_position.values())
+        }
         schemas = {name.schema for name in names}
 
         def may_be_child(table: Table | None) -> bool:
@@ -255,9 +290,11 @@ class Preparation:
             found = list(hazards.dropped_key_hazards(ddl.gtid, ddl.statement, schemas))
             if found and not drops_no_cascading_key(timeline, point, names):
                 tables = () if ddl.statement.has_unknown_tables else ddl.statement.tables
-                if not tables or any(may_be_child(timeline.present(it, point)) for it in tables):
-                    self._plan.of_ddl += found
-        self._plan.of_ddl += [
+                if not tables or any(
+                    may_be_child(timeline.current_table_name(it, point)) for it in tables
+                ):
+                    self._plan.ddl_hazards += found
+        self._plan.ddl_hazards += [
             hazards.replaced_table_hazard(table)
             for table in find_replaced_tables(timeline)
             if table.schema in schemas
@@ -265,18 +302,25 @@ class Preparation:
             and may_be_child(table)
         ]
         for shape in shapes:
-            keys, use = [key for key in shape.children if key.on_delete], uses.get(shape.table)
-            if keys and use and foreign_keys_added_after(timeline, max(use.names), keys):
-                use.cascading.remove(DELETE)
+            keys, use = (
+                [key for key in shape.foreign_keys_from_children if key.on_delete],
+                uses.get(shape.table),
+            )
+            if (
+                keys
+                and use
+                and foreign_keys_added_after(timeline, max(use.names_by_ddl_position), keys)
+            ):
+                use.cascading_kinds.remove(DELETE)
 
     def _read_definitions(
-        self, catalogue: Catalogue, tables: Sequence[Table]
+        self, catalogue: SchemaReader, tables: Sequence[Table]
     ) -> list[TableStructure]:
         """Read the table definitions, and check the user's privileges on all tables except
         sequences.
         """
         try:
-            shapes = list(filter(None, map(catalogue.shape, tables)))
+            shapes = list(filter(None, map(catalogue.read_undoable_table, tables)))
         except KingbusError:
             # Check the privileges before passing the error on, because a table that seems to be
             # missing may only be hidden from this user.
@@ -286,7 +330,7 @@ class Preparation:
         return shapes
 
     def _check_transactions_have_rows(
-        self, found: Mapping[str, FoundTransaction], mistake: Mistake
+        self, found: Mapping[str, FoundTransaction], mistake: UnwantedTransactions
     ) -> None:
         with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
         if empty := [gtid for gtid in found if gtid not in with_rows]:
@@ -302,7 +346,7 @@ class Preparation:
         The server is asked because the log lacks DDL that ran with sql_log_bin off.
         """
         return bool(
-            self._session.ask(
+            self._session.query_rows(
                 "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
                 " AND table_name = %s AND UNIX_TIMESTAMP(create_time) > %s",
                 (table.schema, table.name, moment + 1),
@@ -325,8 +369,8 @@ class Preparation:
         Only a warning is recorded if SET timestamp, or a later copy of the server's data, can
         explain the creation time.
         """
-        uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
-        now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
+        uptime = int(self._session.query_rows("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
+        now, server_id = self._session.query_rows("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
         is_explained = stamp < now - uptime - 1 and (
             stamp < history.created[first["file"]] or server_id != first["server_id"]
         )
@@ -338,7 +382,9 @@ class Preparation:
             )
         else:
             does = "goes on, if you know that its columns and their order are the same"
-            self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
+            self._plan.ddl_hazards.append(
+                hazards.Hazard(text, hazards.ASSUME_UNALTERED_OPTION, does)
+            )
 
 
 def _check_no_recent_ddl(
@@ -351,7 +397,7 @@ def _check_no_recent_ddl(
     earlier.
     """
     tables = {shape.table for shape in shapes}
-    tables.update(key.parent for shape in shapes for key in shape.parents)
+    tables.update(key.parent for shape in shapes for key in shape.foreign_keys_to_parents)
     for ddl in history.read_ddl_statements(
         history.find_ddl_in_gtid_set(newest), {each.schema for each in tables}
     ):
@@ -364,31 +410,31 @@ def _check_no_recent_ddl(
 
 
 def _find_altered_parent_tables(
-    shapes: Iterable[TableStructure], mistake: Mistake
+    shapes: Iterable[TableStructure], mistake: UnwantedTransactions
 ) -> Iterator[tuple[Table, str]]:
     """Yield the parent tables whose rows may have changed without row events, each with the
     reason.
     """
     timeline = mistake.timeline
-    for key in (key for shape in shapes for key in shape.parents):
-        point = mistake.uses[key.child].point
-        name = timeline.former(key.parent, point)
+    for key in (key for shape in shapes for key in shape.foreign_keys_to_parents):
+        point = mistake.uses[key.child].first_ddl_position
+        name = timeline.former_table_name(key.parent, point)
         if name is None:
             yield key.parent, "the table was created after the transactions to undo"
-        elif doubts := timeline.course(name, point).doubts:
+        elif doubts := timeline.schema_history(name, point).row_change_reasons:
             yield key.parent, f"it {doubts[0]}"
 
 
 def _read_columns_by_table(
-    catalogue: Catalogue, shapes: Iterable[TableStructure], later: LaterLog
-) -> dict[Table, Sequence[Definition]]:
+    catalogue: SchemaReader, shapes: Iterable[TableStructure], later: LaterChangeCollector
+) -> dict[Table, Sequence[ColumnDefinition]]:
     """Return the column definitions of the tables to undo, and of their parent tables whose rows
     later transactions have changed.
     """
     columns = {shape.table: shape.columns for shape in shapes}
-    for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):
+    for table in filter(later.has_changes_of_table, later.tables.keys() - columns.keys()):
         try:
-            columns[table] = catalogue.columns(table)
-        except InexactError as error:
+            columns[table] = catalogue.read_column_definitions(table)
+        except NotReproducibleInSqlError as error:
             later.unread[table] = str(error)
     return columns

@@ -11,8 +11,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.shapes import quote_qualified_name, quote_table_name
 from kingbus.procedures.undo.hazards import keys_cascading_update
 from kingbus.procedures.undo.reports import format_row_count
 from kingbus.procedures.undo.session import Session
@@ -20,7 +20,7 @@ from kingbus.procedures.undo.stages import (
     SET_SERVER_TIME_ZONE_SQL,
     SET_UTC_TIME_ZONE_SQL,
     SkipReason,
-    pairs,
+    columns_equal_values_sql,
 )
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerRefusedError
@@ -66,24 +66,24 @@ class DryRunConstraintChecker:
             tied = {work: set(find(work)) for work in self._works.values()}
             if any(tied.values()):
                 for work, numbers in tied.items():
-                    work.keep(numbers, mark)
+                    work.mark_rows_as_skipped(numbers, mark)
                 return True
         return False
 
     def check(self) -> None:
-        """Raise RefusedError if the undo would violate a constraint.
+        """Raise UndoRefusedError if the undo would violate a constraint.
 
         Call this method once `skip_foreign_key_conflicts` has returned False.
         """
         if self._broken:
-            raise RefusedError(self._broken)
+            raise UndoRefusedError(self._broken)
         for table, work in self._works.items():
             shape = work.shape
             if names := dict.fromkeys(t.name for t in shape.triggers if t.kind in work.fired):
                 self.unchecked.append(
                     f"what the triggers of {table} do when the undo fires them: {', '.join(names)}"
                 )
-            elif not shape.shows_triggers:
+            elif not shape.are_triggers_visible:
                 self.unchecked.append(
                     f"what the triggers of {table} do, if it has any; this database user cannot "
                     "see triggers"
@@ -92,9 +92,9 @@ class DryRunConstraintChecker:
                 self._validate_restored_rows(work)
                 self.unchecked += [
                     f"whether other rows of {table} have the same values in unique key {name}"
-                    for name in shape.computed_unique
+                    for name in shape.computed_unique_key_names
                 ]
-                if shape.unique and not shape.key:
+                if shape.unique_keys and not shape.key:
                     self.unchecked.append(
                         f"whether other rows of {table} already have the unique values of the "
                         "restored rows"
@@ -107,7 +107,7 @@ class DryRunConstraintChecker:
         session, table = self._session, work.shape.table
         work.verify_copied_values()
         name = f"#kingbus_e{list(self._works).index(table)}"
-        copy = quoted(table.schema, name)
+        copy = quote_qualified_name(table.schema, name)
         try:
             session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {quote_table_name(table)}")
         # Report the constraints as unchecked if the server cannot create the temporary copy, as for
@@ -135,7 +135,7 @@ class DryRunConstraintChecker:
             for condition, given in self._read_check_constraints(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
         reason = reason.replace(name, table.name)
-        raise RefusedError(
+        raise UndoRefusedError(
             f"{table} would reject the rows that the undo restores: {reason}"
         ) from error
 
@@ -150,17 +150,19 @@ class DryRunConstraintChecker:
 
     def _read_check_constraints(self, table: str) -> dict[str, str]:
         """Map the condition of each CHECK constraint of the table to the constraint's name."""
-        definition = str(self._session.ask(f"SHOW CREATE TABLE {table}")[0][1])
+        definition = str(self._session.query_rows(f"SHOW CREATE TABLE {table}")[0][1])
         return {
             condition: name for name, condition in _CHECK_CONSTRAINT_PATTERN.findall(definition)
         }
 
     def _rows_with_children(self, work: TableUndo) -> Iterator[int]:
         cascading = keys_cascading_update(
-            work.shape, work.logged.use.cascading, work.logged.updated
+            work.shape, work.logged.use.cascading_kinds, work.logged.updated
         )
-        for key in work.shape.children:
-            if not (DELETE in work.planned or work.stage.moves(key.referenced)):
+        for key in work.shape.foreign_keys_from_children:
+            if not (
+                DELETE in work.planned or work.stage.restores_any_column(key.referenced_columns)
+            ):
                 continue
             # Find out whether a trigger may satisfy the foreign key, by deleting the child rows or
             # by assigning them to another parent row.
@@ -171,14 +173,14 @@ class DryRunConstraintChecker:
             )
             if not self._can_check_key(key, is_mended=is_mended):
                 continue
-            values = work.stage.qualify_column_names("h", key.referenced)
+            values = work.stage.qualify_column_names("h", key.referenced_columns)
             condition = (
                 f"{self._count_parent_rows_sql(key, values)} < 1 AND "
                 f"{self._count_child_rows_sql(key, values)} > 0"
             )
             if key in cascading:
                 condition += f" AND p.kind = '{DELETE}'"
-            for number, kind, row in self._read(
+            for number, kind, row in self._query_child_rows_with_timeout(
                 work, key, work.stage.select_current_keys_sql(condition)
             ):
                 if work.shape.key and kind.decode() == DELETE:
@@ -192,12 +194,12 @@ class DryRunConstraintChecker:
                     )
 
     def _rows_without_parent(self, work: TableUndo) -> Iterator[int]:
-        for key in work.shape.parents:
+        for key in work.shape.foreign_keys_to_parents:
             is_mended = any(t.inserts_into_table(key.parent) for t in self._fired) or any(
                 key.parent == link.child
                 for other in self._works.values()
                 for link in keys_cascading_update(
-                    other.shape, other.logged.use.cascading, other.logged.updated
+                    other.shape, other.logged.use.cascading_kinds, other.logged.updated
                 )
             )
             if not self._can_check_key(key, is_mended=is_mended):
@@ -205,7 +207,7 @@ class DryRunConstraintChecker:
             parents = self._count_parent_rows_sql(
                 key, work.stage.qualify_column_names("w", key.columns)
             )
-            for number, row in work.read(
+            for number, row in work.query_in_row_ranges(
                 work.stage.select_referring_rows_sql(key, f"{parents} < 1")
             ):
                 if work.shape.key:
@@ -217,7 +219,9 @@ class DryRunConstraintChecker:
                         f"would refer to a row that is gone, if the undo restored it: {key}",
                     )
 
-    def _read(self, work: TableUndo, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
+    def _query_child_rows_with_timeout(
+        self, work: TableUndo, key: ForeignKey, query: str
+    ) -> Iterator[tuple[Any, ...]]:
         """Run a query that counts child rows, and record the foreign key as unchecked if it times
         out.
 
@@ -249,19 +253,22 @@ class DryRunConstraintChecker:
         return False
 
     def _count_parent_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
-        return self._count(key.parent, key.referenced, values, is_parent=True)
+        return self._count_rows_after_undo_sql(
+            key.parent, key.referenced_columns, values, is_parent=True
+        )
 
     def _count_child_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
-        return self._count(key.child, key.columns, values, is_parent=False)
+        return self._count_rows_after_undo_sql(key.child, key.columns, values, is_parent=False)
 
-    def _count(
+    def _count_rows_after_undo_sql(
         self, table: Table, names: Sequence[str], values: Sequence[str], *, is_parent: bool
     ) -> str:
         """Build an SQL expression that counts the rows that would have these values after the
         undo.
         """
         now = (
-            f"(SELECT COUNT(*) FROM {quote_table_name(table)} r WHERE {pairs('r', names, values)})"
+            f"(SELECT COUNT(*) FROM {quote_table_name(table)} r WHERE "
+            f"{columns_equal_values_sql('r', names, values)})"
         )
         if (work := self._works.get(table)) is None:
             return now
@@ -271,13 +278,16 @@ class DryRunConstraintChecker:
         # side, because a query can open a temporary table only once.
         side = table, names, is_parent
         if side not in self._balances:
-            name = quoted(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")
+            name = quote_qualified_name(
+                table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}"
+            )
             own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"
             self._session.run(
-                work.stage.tables.create(name, own, places), *work.stage.balance(name, places)
+                work.stage.tables.create(name, own, places),
+                *work.stage.fill_row_delta_table_sql(name, places),
             )
             self._balances[side] = name
         return (
             f"{now} + (SELECT IFNULL(SUM(b.sign), 0) FROM {self._balances[side]} b"
-            f" FORCE INDEX (k) WHERE {pairs('b', columns, values)})"
+            f" FORCE INDEX (k) WHERE {columns_equal_values_sql('b', columns, values)})"
         )

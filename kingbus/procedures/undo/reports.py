@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kingbus.procedures.mistakes.summary import Summary
-from kingbus.texts import counted
+from kingbus.procedures.mistakes.summary import SelectionSummary
+from kingbus.texts import format_count_with_noun
 
 
 @dataclass(slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class UndoReport:
 
     target: str
     gtids: list[str] = field(default_factory=list)
-    selection: Summary = field(default_factory=Summary)
+    selection: SelectionSummary = field(default_factory=SelectionSummary)
     applied: bool | None = False
     """Whether the undo was committed, or None if the server's answer to COMMIT has not arrived."""
     tables: list[TableReport] = field(default_factory=list)
@@ -67,17 +67,19 @@ class UndoReport:
     """
 
     @property
-    def planned(self) -> int:
+    def planned_row_count(self) -> int:
         return sum(each.insert + each.delete + each.update for each in self.tables)
 
     @property
-    def differing(self) -> int:
+    def rows_changed_since_count(self) -> int:
         """The number of rows that have changed again since the transactions to undo.
 
         Rows that already have their former values count too, since that may be chance, unless all
         rows are already undone.
         """
-        return sum(each.changed + (each.undone if self.planned else 0) for each in self.tables)
+        return sum(
+            each.changed + (each.undone if self.planned_row_count else 0) for each in self.tables
+        )
 
     def describe_later_writes(self) -> Iterator[str]:
         """Yield report lines about the rows that applications have updated or inserted since the
@@ -91,7 +93,7 @@ class UndoReport:
             (written, "Written since in other columns, perhaps because of the wrong values"),
             (inserted, "Inserted since, perhaps in place of rows that come back"),
         ):
-            if self.planned and (total := sum(count for _, count, _ in tables)):
+            if self.planned_row_count and (total := sum(count for _, count, _ in tables)):
                 yield f"{text} ({format_row_count(total)}):"
                 for table, count, keys in tables:
                     if keys:
@@ -101,4 +103,4 @@ class UndoReport:
 
 
 def format_row_count(count: int) -> str:
-    return counted(count, "row")
+    return format_count_with_noun(count, "row")

@@ -8,8 +8,13 @@ miss the table that the application uses.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure, quote_table_name, quoted
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.shapes import (
+    SchemaReader,
+    TableStructure,
+    quote_qualified_name,
+    quote_table_name,
+)
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.course import SchemaHistory
 from kingbus.statements.statement import Table
@@ -18,21 +23,21 @@ _SAMPLE_ROWS: Final = 1000
 
 
 def check_table_rotation(
-    session: Session, catalogue: Catalogue, shape: TableStructure, course: SchemaHistory
+    session: Session, catalogue: SchemaReader, shape: TableStructure, course: SchemaHistory
 ) -> Iterator[str]:
     """Check a table to undo that has since been renamed, and whose former name now belongs to a new
-    table. Raise RefusedError if the rows seem to have been copied to the new table, where the undo
-    would miss them.
+    table. Raise UndoRefusedError if the rows seem to have been copied to the new table, where the
+    undo would miss them.
 
     Otherwise yield a warning for each such new table that is not empty, because the rows may have
     been changed while they were copied.
     """
-    for step, table in course.namesakes:
+    for step, table in course.tables_reusing_name:
         if _tables_may_share_rows(session, catalogue, shape, table):
             reason = f"{table} may have got its rows, and would stay as the mistake left them"
-            raise RefusedError(f"{shape.table} {step.doubt(reason)}")
+            raise UndoRefusedError(f"{shape.table} {step.describe_table_change(reason)}")
         query = f"SELECT * FROM {quote_table_name(table)} LIMIT 10"
-        if catalogue.is_readable(table) and session.ask(query):
+        if catalogue.is_readable(table) and session.query_rows(query):
             yield (
                 f"the undo's rows are put back in the renamed table {shape.table}, whose former "
                 f"name {step} gave to {table}; check that the rows were not copied to that new "
@@ -41,18 +46,18 @@ def check_table_rotation(
 
 
 def _tables_may_share_rows(
-    session: Session, catalogue: Catalogue, old: TableStructure, new: Table
+    session: Session, catalogue: SchemaReader, old: TableStructure, new: Table
 ) -> bool:
     """Tell whether a sample of the new table's rows resembles rows of the old table.
 
     Equal keys are not enough, because a new table numbers its rows from 1 again.
     """
-    common = {it.name.lower() for it in catalogue.columns(new) if not it.is_hidden}
+    common = {it.name.lower() for it in catalogue.read_column_definitions(new) if not it.is_hidden}
     common &= {it.name.lower() for it in old.columns}
     if 2 * len(common) < len(old.columns):
         return False
-    names = sorted(map(quoted, common))
-    key = list(map(quoted, old.key)) if common.issuperset(old.key) else []
+    names = sorted(map(quote_qualified_name, common))
+    key = list(map(quote_qualified_name, old.key)) if common.issuperset(old.key) else []
     alike = [
         f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key
     ]

@@ -9,21 +9,21 @@ from pathlib import Path
 from typing import IO, Final
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
+from kingbus.procedures.mistakes.errors import NoRowImagesError, UndoRefusedError
 from kingbus.procedures.mistakes.history import RelayLogClient
 from kingbus.procedures.mistakes.log.later_log import UNDO_SAVEPOINT_NAME
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
 from kingbus.procedures.mistakes.row_files import (
     list_rows_needing_backfill,
     write_rows_to_json_file,
 )
-from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, quote_table_name
-from kingbus.procedures.progress import Update, begin_phase
+from kingbus.procedures.mistakes.shapes import SchemaReader, Trigger, quote_table_name
+from kingbus.procedures.progress import ProgressBarUpdate, begin_phase
 from kingbus.procedures.undo import triggers
-from kingbus.procedures.undo.checks import Checks
-from kingbus.procedures.undo.plans import Plan, UndoOptions
-from kingbus.procedures.undo.preparation import Preparation
+from kingbus.procedures.undo.checks import UndoSafetyChecks
+from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
+from kingbus.procedures.undo.preparation import UndoPlanner
 from kingbus.procedures.undo.preview import DryRunConstraintChecker
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import (
@@ -69,15 +69,15 @@ class Undo:
         self._session = session
         self._options = options
         self._report = report
-        self._plan = Plan()
-        self._checks = Checks(session, options, report, self._plan)
-        self._preparation = Preparation(session, options, report, self._plan)
+        self._plan = UndoPlan()
+        self._checks = UndoSafetyChecks(session, options, report, self._plan)
+        self._preparation = UndoPlanner(session, options, report, self._plan)
         self._is_changed = False
 
-    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: Update) -> None:
+    def prepare(self, history: RelayLogClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
         try:
             self._preparation.prepare(history, file, bar)
-        except NoRowsError as error:
+        except NoRowImagesError as error:
             # Check whether a table is system-versioned, to give a more precise error. MariaDB logs
             # statements instead of rows for transaction-versioned tables, whatever the binlog
             # format.
@@ -86,10 +86,10 @@ class Undo:
                 catalogue.check_not_system_versioned(table)
             raise
 
-    def prepare_last_transactions(self, mistake: Mistake) -> None:
+    def prepare_last_transactions(self, mistake: UnwantedTransactions) -> None:
         self._preparation.prepare_last_transactions(mistake)
 
-    def run(self, bar: Update) -> None:
+    def run(self, bar: ProgressBarUpdate) -> None:
         """Perform the undo, or only report its effects if the option `applies` is false."""
         report, migrations = self._report, self._plan.migrations
         # Save the keys of the rows that need a backfill now, so that no row is locked while the
@@ -103,36 +103,36 @@ class Undo:
         is_needed = False
         try:
             self._run(bar)
-            is_needed = bool(report.planned)
+            is_needed = bool(report.planned_row_count)
         finally:
             if report.backfill_file and not is_needed and report.applied is False:
                 Path(report.backfill_file).unlink()
                 report.backfill_file = None
-        report.exact = not (report.warnings or report.differing)
+        report.exact = not (report.warnings or report.rows_changed_since_count)
 
-    def _run(self, bar: Update) -> None:
+    def _run(self, bar: ProgressBarUpdate) -> None:
         session, report, options = self._session, self._report, self._options
         # A dry run uses READ COMMITTED, because INSERT ... SELECT then reads a snapshot and does
         # not lock the rows that it reads.
-        level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
+        level = "REPEATABLE READ" if options.applies_changes else "READ COMMITTED"
         session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
-        if options.applies and self._insert_directly(bar):
-            self._end()
+        if options.applies_changes and self._insert_directly(bar):
+            self._commit_undo()
             return
-        advance = begin_phase(bar, "sending rows", self._plan.size)
+        advance = begin_phase(bar, "sending rows", self._plan.total_event_bytes)
         for work in self._plan.tables:
             work.load(advance)
-            keys = work.shape.children if work.has_replaced_rows else ()
+            keys = work.shape.foreign_keys_from_children if work.has_replaced_rows else ()
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
         check_no_table_copy_undone(self._plan)
         # Turn strict SQL mode off if the rows have values that strict mode rejects, because those
         # values must be restored too. The result is verified later.
         if session.has_lax_values:
             session.run(SET_NON_STRICT_MODE_SQL)
-        if not options.applies:
+        if not options.applies_changes:
             try:
                 self._perform_dry_run(bar)
-            except (RefusedError, ServerRefusedError):
+            except (UndoRefusedError, ServerRefusedError):
                 # Check for a concurrent ALTER TABLE before passing the error on, because the ALTER
                 # TABLE would be the real cause.
                 self._check_definitions_unchanged()
@@ -160,7 +160,7 @@ class Undo:
     def _list_parent_key_trackers(self) -> list[ParentKeyTracker]:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
-    def _perform_dry_run(self, bar: Update) -> None:
+    def _perform_dry_run(self, bar: ProgressBarUpdate) -> None:
         """Perform a dry run.
 
         The dry run begins no transaction, because a transaction would hold the tables' metadata
@@ -175,7 +175,7 @@ class Undo:
             if not preview.skip_foreign_key_conflicts():
                 break
         else:
-            raise RefusedError(
+            raise UndoRefusedError(
                 "cannot decide which rows to undo: a long chain of foreign keys leads to rows "
                 "that have changed since the selected transactions"
             )
@@ -188,7 +188,7 @@ class Undo:
             for work, found in zip(tables, report.tables, strict=True)
         )
 
-    def _attempt_undo_transaction(self, bar: Update) -> None:
+    def _attempt_undo_transaction(self, bar: ProgressBarUpdate) -> None:
         report = self._report
         warnings = list(report.warnings)
         for generations_left in reversed(range(_FOREIGN_KEY_PASSES_MAX)):
@@ -196,10 +196,10 @@ class Undo:
             self._begin_and_lock_tables()
             self._compare_all_tables(bar, locks=True)
             try:
-                if report.planned:
+                if report.planned_row_count:
                     self._change_and_verify_rows(bar)
                 break
-            except RefusedError:
+            except UndoRefusedError:
                 if not (generations_left and self._skip_foreign_key_conflicts()):
                     raise
         # Save the rows that the undo skips, with their former values, to a JSON file before COMMIT.
@@ -207,8 +207,8 @@ class Undo:
         if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
             report.skipped_file = write_rows_to_json_file("skipped", rows)
-        if report.planned:
-            self._end()
+        if report.planned_row_count:
+            self._commit_undo()
 
     def _skip_foreign_key_conflicts(self) -> bool:
         """Roll back, and skip the rows that have gained child rows or lost their parent row.
@@ -217,7 +217,11 @@ class Undo:
         the changes have been made. The caller must try again, because a row that is kept may need
         its own parent, and a row that is not restored leaves its children without a parent.
         """
-        if self._plan.is_last or not self._is_changed or self._checks.describe_rollback_risk():
+        if (
+            self._plan.undoes_latest_transactions
+            or not self._is_changed
+            or self._checks.describe_rollback_risk()
+        ):
             return False
         # Skip the parent rows that are still referenced first, because keeping a parent row may
         # prevent orphaned child rows.
@@ -226,11 +230,11 @@ class Undo:
             if any(tied.values()):
                 self._session.run("ROLLBACK")
                 for work, numbers in tied.items():
-                    work.keep(numbers, mark)
+                    work.mark_rows_as_skipped(numbers, mark)
                 return True
         return False
 
-    def _compare_all_tables(self, bar: Update, *, locks: bool) -> None:
+    def _compare_all_tables(self, bar: ProgressBarUpdate, *, locks: bool) -> None:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
         for work in _iterate_with_progress(bar, "comparing", self._plan.tables):
             self._report.tables.append(work.compare(locks=locks, limit=self._options.limit))
@@ -240,9 +244,9 @@ class Undo:
             for work in self._plan.tables
             if work.is_unscanned
         ]
-        self._checks.judge()
+        self._checks.refuse_if_unsafe()
 
-    def _change_and_verify_rows(self, bar: Update) -> None:
+    def _change_and_verify_rows(self, bar: ProgressBarUpdate) -> None:
         # Foreign key checks are disabled because no order of tables satisfies circular keys, and
         # because no key may cascade by accident.
         self._session.run("SET foreign_key_checks = 0")
@@ -258,7 +262,7 @@ class Undo:
         }
         assert self._plan.catalogue is not None
         keys = triggers.keys_triggers_may_break(self._plan.catalogue.foreign_keys, fired)
-        orphans = {key: self._session.ask(count_orphans(key))[0][0] for key in keys}
+        orphans = {key: self._session.query_rows(count_orphans(key))[0][0] for key in keys}
         self._apply_row_changes(ordered, bar)
         self._is_changed = True
         for work in _iterate_with_progress(bar, "verifying", ordered):
@@ -266,13 +270,13 @@ class Undo:
             if work in rows_max and (more := work.count_rows() - rows_max[work]) > 0:
                 self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
-            if self._session.ask(count_orphans(key))[0][0] > count:
-                raise RefusedError(
+            if self._session.query_rows(count_orphans(key))[0][0] > count:
+                raise UndoRefusedError(
                     "the triggers that the undo fires would leave child rows without their "
                     f"parent: {key}"
                 )
 
-    def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: Update) -> None:
+    def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: ProgressBarUpdate) -> None:
         # Use the server's time zone, because a trigger may choose the row to write by a local date.
         if self._plan.triggers_may_write_rows or any(work.computes_local_times for work in ordered):
             self._session.run(SET_SERVER_TIME_ZONE_SQL)
@@ -307,22 +311,24 @@ class Undo:
         session = self._session
         session.run("BEGIN")
         for work in self._plan.tables:
-            session.ask(f"SELECT 1 FROM {quote_table_name(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
+            session.query_rows(
+                f"SELECT 1 FROM {quote_table_name(work.shape.table)} LIMIT 0 FOR UPDATE"  # noqa: S608
+            )
         self._check_definitions_unchanged()
 
-    def _read_catalogue(self) -> Catalogue:
+    def _read_catalogue(self) -> SchemaReader:
         session = self._session
-        return Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+        return SchemaReader(session.query_rows, session.grants(), is_mariadb=session.is_mariadb)
 
     def _check_definitions_unchanged(self) -> None:
         catalogue = self._read_catalogue()
         for work in self._plan.tables:
-            if catalogue.shape(work.shape.table) != work.shape:
+            if catalogue.read_undoable_table(work.shape.table) != work.shape:
                 raise KingbusError(
                     f"{work.shape.table} was altered a moment ago", hint="repeat the command"
                 )
 
-    def _insert_directly(self, bar: Update) -> bool:
+    def _insert_directly(self, bar: ProgressBarUpdate) -> bool:
         """Try the fast path, which undoes a plain DELETE by inserting the deleted rows without
         comparing them first, and return whether that worked.
 
@@ -330,17 +336,18 @@ class Undo:
         """
         if not all(work.is_plain_delete for work in self._plan.tables):
             return False
-        advance = begin_phase(bar, "following rows", self._plan.size)
+        advance = begin_phase(bar, "following rows", self._plan.total_event_bytes)
         if any(work.was_deleted_again(advance) for work in self._plan.tables):
             return False
         if not all(
-            hazard.option in self._options.accepted for hazard in self._checks.collect_hazards()
+            hazard.option in self._options.accepted_risk_options
+            for hazard in self._checks.collect_hazards()
         ):
             return False
         for work in self._plan.tables:
             work.format_newly_inserted_keys()
         self._begin_and_lock_tables()
-        advance = begin_phase(bar, "undoing", self._plan.own_size)
+        advance = begin_phase(bar, "undoing", self._plan.undo_event_bytes)
         try:
             tables = [work.insert_directly(advance) for work in self._plan.tables]
         except ServerError as error:
@@ -361,8 +368,8 @@ class Undo:
         self._session.run("ROLLBACK")
         return False
 
-    def _end(self) -> None:
-        self._session.run(*self._options.along, f"SAVEPOINT `{UNDO_SAVEPOINT_NAME}`")
+    def _commit_undo(self) -> None:
+        self._session.run(*self._options.extra_statements, f"SAVEPOINT `{UNDO_SAVEPOINT_NAME}`")
         self._before_commit()
         self._report.applied = None
         self._session.run("COMMIT")
@@ -370,7 +377,7 @@ class Undo:
 
 
 def _iterate_with_progress(
-    bar: Update, verb: str, tables: Sequence[TableUndo]
+    bar: ProgressBarUpdate, verb: str, tables: Sequence[TableUndo]
 ) -> Iterable[TableUndo]:
     for work in tables:
         bar(description=f"{verb} {work.shape.table}")

@@ -64,14 +64,14 @@ class Session:
         policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
     ) -> None:
         self.address = address
-        # This lock guards the connection, because `load` inserts rows in one thread while its row
-        # iterator may query the server in another.
+        # This lock guards the connection, because `insert_rows_in_batches` inserts rows in one
+        # thread while its row iterator may query the server in another.
         self._lock = Lock()
         self._variables = 0
         self.has_lax_values = False
         self.warnings = 0
         """The number of MySQL warnings, such as for a truncated value, that the server has returned
-        for this connection's bulk INSERT statements (`load`).
+        for this connection's bulk INSERT statements (`insert_rows_in_batches`).
         """
         self._client = Client(
             str(address),
@@ -82,10 +82,10 @@ class Session:
             seconds=_ANSWER_SECONDS_MAX,
             reconnects=False,
         )
-        with self._used() as client:
+        with self._exclusive_client() as client:
             self._dialect = client.dialect()
         self.is_mariadb = self._dialect.is_mariadb
-        self._packet_bytes = int(self.ask("SELECT @@max_allowed_packet")[0][0])
+        self._packet_bytes = int(self.query_rows("SELECT @@max_allowed_packet")[0][0])
         self._statement_bytes = min(_INSERT_STATEMENT_BYTES, self._packet_bytes // 4)
         self.is_mysql_8 = not self.is_mariadb and self._dialect.version >= (8,)
         """Whether the server is MySQL 8 or later."""
@@ -106,8 +106,8 @@ class Session:
                 self.run("ROLLBACK", "SET sql_log_bin = 0")
         self._client.close()
 
-    def ask(self, query: str, arguments: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
-        with self._used() as client:
+    def query_rows(self, query: str, arguments: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
+        with self._exclusive_client() as client:
             return client.rows(query, arguments)
 
     def query_with_time_limit(self, query: str) -> list[tuple[Any, ...]] | None:
@@ -122,7 +122,7 @@ class Session:
             limit = f"/*+ MAX_EXECUTION_TIME({_DRY_RUN_QUERY_SECONDS_MAX * 1000}) */"
             query = f"SELECT {limit}{query.removeprefix('SELECT')}"
         try:
-            return self.ask(query)
+            return self.query_rows(query)
         except ServerError as error:
             if error.code not in _QUERY_TIMEOUT_ERROR_CODES:
                 raise
@@ -130,16 +130,16 @@ class Session:
 
     def run(self, *statements: str) -> int:
         """Run the statements, and return the number of changed rows."""
-        with self._used() as client:
-            return sum(client.change(statement)[0] for statement in statements)
+        with self._exclusive_client() as client:
+            return sum(client.execute_change(statement)[0] for statement in statements)
 
-    def pages(self, query: str, number: str = "p.n") -> Iterator[list[tuple[Any, ...]]]:
+    def query_in_pages(self, query: str, number: str = "p.n") -> Iterator[list[tuple[Any, ...]]]:
         """Yield the rows of a query page by page, ordered by the column `number`.
 
         The query must end with a WHERE condition, and `number` must be its first column.
         """
         last = -1
-        while page := self.ask(
+        while page := self.query_rows(
             f"{query} AND {number} > {last} ORDER BY 1 LIMIT {_ROWS_PER_QUERY_PAGE}"
         ):
             yield page
@@ -158,29 +158,31 @@ class Session:
             self.run("SET timestamp = DEFAULT")
 
     def grants(self) -> Grants:
-        with self._used() as client:
+        with self._exclusive_client() as client:
             return client.grants()
 
     def require(self, needs: PrivilegeNeeds, tables: Collection[Table] = ()) -> None:
         """Raise KingbusError if the user lacks a privilege."""
-        with self._used() as client:
-            client.require(needs, tables=tables, is_logged=True)
+        with self._exclusive_client() as client:
+            client.require_privileges(needs, tables=tables, is_logged=True)
 
-    def executed(self) -> GtidSet:
+    def read_executed_gtids(self) -> GtidSet:
         names = ("binlog_state", "slave_pos") if self.is_mariadb else ("executed",)
         found = GtidSet()
         for name in names:
-            for part in self.ask(f"SELECT @@GLOBAL.gtid_{name}")[0][0].split(","):
+            for part in self.query_rows(f"SELECT @@GLOBAL.gtid_{name}")[0][0].split(","):
                 found.update(GtidSet.parse(part.strip()))
         return found
 
-    def sources(self) -> list[str]:
+    def list_replication_sources(self) -> list[str]:
         """List the addresses of the servers from which the target server replicates."""
         self.require(rights.REPLICA_STATUS_PRIVILEGES)
-        with self._used() as client:
+        with self._exclusive_client() as client:
             return [channel.address for channel in client.replica_status()]
 
-    def load(self, inserts: Mapping[str, str], rows: Iterable[tuple[str, str]]) -> int:
+    def insert_rows_in_batches(
+        self, inserts: Mapping[str, str], rows: Iterable[tuple[str, str]]
+    ) -> int:
         """Insert rows in batches, and return the number of inserted rows.
 
         Each row is a pair of a key of `inserts` and the row's SQL values. The next statement is
@@ -190,7 +192,7 @@ class Session:
         running: Future[int] | None = None
         with ThreadPoolExecutor(1) as thread:
             try:
-                for name, values in batches(rows, self._statement_bytes):
+                for name, values in group_rows_for_inserts(rows, self._statement_bytes):
                     statement = f"{inserts[name]} VALUES", f"({'),('.join(values)})"
                     count += running.result() if running else 0
                     running = thread.submit(self._run_insert_statement, *statement)
@@ -210,8 +212,8 @@ class Session:
             self.has_lax_values = True
             self.run(SET_NON_STRICT_MODE_SQL)
         try:
-            with self._used() as client:
-                count, warnings = client.change(head + values)
+            with self._exclusive_client() as client:
+                count, warnings = client.execute_change(head + values)
             self.warnings += warnings
             return count
         finally:
@@ -235,14 +237,14 @@ class Session:
         for at in range(0, len(digits), step):
             begun = name if at else "X''"
             self.run(f"SET {name} = CONCAT({begun}, X'{digits[at : at + step]}')")
-        if self.ask(f"SELECT LENGTH({name})")[0][0] != len(digits) // 2:
+        if self.query_rows(f"SELECT LENGTH({name})")[0][0] != len(digits) // 2:
             raise ServerError(
                 f"{self.address}: max_allowed_packet is below a value of {len(digits) // 2:,} bytes"
             )
         return f"CONVERT({name} USING {charset})" if charset else name
 
     @contextmanager
-    def _used(self) -> Iterator[Client]:
+    def _exclusive_client(self) -> Iterator[Client]:
         """Give one thread exclusive use of the connection, and add a hint to any ServerError."""
         try:
             with self._lock:
@@ -256,7 +258,9 @@ class Session:
             raise
 
 
-def batches(rows: Iterable[tuple[str, str]], size_max: int) -> Iterator[tuple[str, list[str]]]:
+def group_rows_for_inserts(
+    rows: Iterable[tuple[str, str]], size_max: int
+) -> Iterator[tuple[str, list[str]]]:
     """Group rows by their target table into lists of at most `size_max` characters, so that each
     list fits into one INSERT statement.
 

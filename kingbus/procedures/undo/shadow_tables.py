@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.shapes import Catalogue, QueryFunction, quote_table_name
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.procedures.mistakes.shapes import QueryFunction, SchemaReader, quote_table_name
 from kingbus.procedures.undo import triggers
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.history import is_shadow_name
@@ -30,10 +30,12 @@ class ShadowTables:
     not change directly.
 
     These are the copies of the tables to undo, and those tables to undo that are such copies
-    themselves. The methods raise RefusedError if an undo would be unsafe.
+    themselves. The methods raise UndoRefusedError if an undo would be unsafe.
     """
 
-    def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: QueryFunction) -> None:
+    def __init__(
+        self, mistake: UnwantedTransactions, catalogue: SchemaReader, ask: QueryFunction
+    ) -> None:
         self.shadows: set[Table] = set()
         """The shadow tables of online schema changes that were found for the tables to undo.
         `exclude_shadow_tables` fills this set.
@@ -70,7 +72,7 @@ class ShadowTables:
         left = {shadow: shadows[shadow] for shadow in self._uses if shadow in shadows}
         if len(left) == len(self._uses):
             shadow, table = left.popitem()
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the selected transactions only fill {shadow}, the temporary copy for an online "
                 f"schema change of {table}",
                 hint=f"name the transactions that have changed {table} itself, not its "
@@ -92,16 +94,19 @@ class ShadowTables:
         """
         history = self._timeline.tables
         for shadow, use in self._uses.items():
-            if any(self._timeline.present(name, point) for point, name in use.names.items()):
+            if any(
+                self._timeline.current_table_name(name, point)
+                for point, name in use.names_by_ddl_position.items()
+            ):
                 continue
-            point, name = max(use.names.items())
-            if table := history.name_at(name, point, history.now):
+            point, name = max(use.names_by_ddl_position.items())
+            if table := history.get_table_name_at(name, point, history.now):
                 if table != shadow:
                     yield shadow, table
                 continue
             for table in self._uses:
-                former = self._timeline.former(table, point)
-                if former and name in history.shadows(former, point):
+                former = self._timeline.former_table_name(table, point)
+                if former and name in history.get_active_shadow_tables(former, point):
                     yield shadow, table
 
     def _shadows_by_name(self) -> Iterator[tuple[Table, Table]]:
@@ -121,7 +126,7 @@ class ShadowTables:
         return (
             {shadow, table} <= self._present
             and table not in self._with_triggers
-            and self._catalogue.grants.allow("TRIGGER", table)
+            and self._catalogue.grants.has_privilege("TRIGGER", table)
             and self._are_changed_together(shadow, table)
         )
 
@@ -133,7 +138,7 @@ class ShadowTables:
         only if it cannot be undone like any other table.
         """
         for table in self._with_triggers:
-            own = self._catalogue.triggers(table)
+            own = self._catalogue.read_triggers(table)
             for copy in triggers.find_trigger_filled_copies(table, own, self._uses):
                 if overwrites := any(t.kind == UPDATE and t.inserts_into_table(copy) for t in own):
                     self._check_unique_keys(copy, table)
@@ -142,7 +147,7 @@ class ShadowTables:
                     overwrites and UPDATE in self._change_kinds_of_table(table)
                 ):
                     if apart - {INSERT}:
-                        raise RefusedError(
+                        raise UndoRefusedError(
                             f"{copy} was changed both directly and by the triggers of {table}",
                             hint="undo these transactions separately, the newest first",
                         )
@@ -165,8 +170,12 @@ class ShadowTables:
         """
         if self._gtids_that_changed_table(copy) <= self._gtids_that_changed_table(table):
             return set()
-        turns = {run.turn for run in self._mistake.runs(table)} if table in self._uses else set()
-        apart = (run for run in self._mistake.runs(copy) if run.turn not in turns)
+        turns = (
+            {run.turn for run in self._mistake.iter_row_event_groups(table)}
+            if table in self._uses
+            else set()
+        )
+        apart = (run for run in self._mistake.iter_row_event_groups(copy) if run.turn not in turns)
         return {ROW_EVENTS[event[EVENT_TYPE_OFFSET]] for run in apart for event in run.events}
 
     def _check_swaps_ended(self) -> None:
@@ -175,20 +184,22 @@ class ShadowTables:
         A swap may take two renames, and foreign keys point to the old table at first.
         """
         timeline = self._timeline
-        for name in {name for use in self._uses.values() for name in use.names.values()}:
+        for name in {
+            name for use in self._uses.values() for name in use.names_by_ddl_position.values()
+        }:
             if name not in self._present and any(is_shadow_name(t, name) for t in self._present):
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"an online schema change is replacing {name}",
                     hint="repeat the command when the online schema change has renamed or "
                     "dropped its copy of the table",
                 )
         for key in self._catalogue.foreign_keys if timeline.ddl else ():
-            former = timeline.former(key.parent, timeline.start)
-            table = former and timeline.present(former, timeline.start)
+            former = timeline.former_table_name(key.parent, timeline.start)
+            table = former and timeline.current_table_name(former, timeline.start)
             if not table or key.parent in {table, key.child}:
                 continue
             if key.child in self._uses or self._change_kinds_of_table(table) - {DELETE}:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"an online schema change has replaced {table}, but {key.child} still refers "
                     f"to {key.parent}",
                     hint=f"repeat the command when the foreign key of {key.child} refers to "
@@ -200,9 +211,9 @@ class ShadowTables:
         triggers may have filled as its copy during an online schema change.
         """
         for table, use in self._uses.items():
-            for name in set(use.names.values()) - {table}:
+            for name in set(use.names_by_ddl_position.values()) - {table}:
                 if self._may_be_trigger_copy(name, table):
-                    raise RefusedError(
+                    raise UndoRefusedError(
                         f"{name} was replaced since the transactions to undo by a table that an "
                         "online schema change may have filled as its copy"
                     )
@@ -229,9 +240,9 @@ class ShadowTables:
         if not {shadow, table} <= self._present:
             return
         old, new = map(self._catalogue.read_table_structure, (table, shadow))
-        for key in new.unique:
-            if not any(set(unique) <= set(key) for unique in old.unique):
-                raise RefusedError(
+        for key in new.unique_keys:
+            if not any(set(unique) <= set(key) for unique in old.unique_keys):
+                raise UndoRefusedError(
                     f"{table} is being copied to {shadow}, whose new unique key "
                     f"({', '.join(key)}) could silently drop rows after an undo",
                     hint="repeat the command when the schema change has finished, or when you "
@@ -244,15 +255,17 @@ class ShadowTables:
         """
         tables = [table for table in self._uses if table in self._present]
         for table in tables:
-            if self._catalogue.grants.allow("TRIGGER", table):
+            if self._catalogue.grants.has_privilege("TRIGGER", table):
                 continue
-            columns = {column.name for column in self._catalogue.columns(table)}
+            columns = {column.name for column in self._catalogue.read_column_definitions(table)}
             for other in tables:
                 if not self._may_be_trigger_copy(other, table):
                     continue
-                shared = columns.intersection(c.name for c in self._catalogue.columns(other))
+                shared = columns.intersection(
+                    c.name for c in self._catalogue.read_column_definitions(other)
+                )
                 if 2 * len(shared) >= len(columns):
-                    raise RefusedError(
+                    raise UndoRefusedError(
                         f"this user cannot see whether triggers copy {table} to {other}",
                         hint="to let the user see them: GRANT TRIGGER "
                         f"ON {quote_table_name(table)}",

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
-from kingbus.rows.definitions import Definition
+from kingbus.procedures.mistakes.shapes import quote_qualified_name, quote_table_name
+from kingbus.rows.definitions import ColumnDefinition
 
 _OFF_PAGE_COLUMN_TYPES: Final = {"varchar": "text", "varbinary": "blob"}
 _INDEXED_BYTES_MAX: Final = 3072
@@ -21,7 +21,7 @@ table".
 _UNKNOWN_COLUMN_ERROR_CODE: Final = 1054
 
 
-class StageTables:
+class TemporaryTableDdlBuilder:
     """Builds the CREATE statements for the temporary tables of one table's undo.
 
     It starts with plain definitions, and falls back to workarounds if the server rejects them.
@@ -36,7 +36,7 @@ class StageTables:
         self._logged = logged
         self._defined = {each.name: each for each in logged.shape.columns if not each.is_hidden}
         self._real = self._model = quote_table_name(logged.shape.table)
-        self._bare = quoted(logged.shape.table.schema, f"#kingbus_o{number}")
+        self._bare = quote_qualified_name(logged.shape.table.schema, f"#kingbus_o{number}")
 
     def work_around_error(self, code: int) -> bool:
         """Switch to table definitions that avoid the server error `code`; return False if none
@@ -50,12 +50,12 @@ class StageTables:
             return False
         return True
 
-    def create_model(self) -> Iterator[str]:
+    def create_defaultless_copy_sql(self) -> Iterator[str]:
         """Yield SQL that creates an empty copy of the table without defaults, if such a copy is
         needed.
         """
         if self._model == self._bare:
-            columns = ", ".join(map(quoted, self._defined))
+            columns = ", ".join(map(quote_qualified_name, self._defined))
             yield f"DROP TEMPORARY TABLE IF EXISTS {self._bare}"
             # Give the temporary table a dummy primary key, because the server may require every
             # table to have a primary key.
@@ -64,7 +64,9 @@ class StageTables:
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )
             for each in filter(_members_may_be_misreported, self._defined.values()):
-                yield f"ALTER TABLE {self._bare} ALTER {quoted(each.name)} DROP DEFAULT"
+                yield (
+                    f"ALTER TABLE {self._bare} ALTER {quote_qualified_name(each.name)} DROP DEFAULT"
+                )
 
     def create(self, name: str, own: str, places: Iterable[int]) -> str:
         """Build a CREATE TEMPORARY TABLE statement with a column `cN` for each column index N in
@@ -75,11 +77,15 @@ class StageTables:
         logged, columns, copied = self._logged, [own], []
         for at in places:
             column = self._defined[logged.columns[at].name]
-            type_ = column.declared
+            type_ = column.declared_type
             if _members_may_be_misreported(column):
-                copied.append(f"t.{quoted(column.name)} AS c{at}")
+                copied.append(f"t.{quote_qualified_name(column.name)} AS c{at}")
                 continue
-            if self.is_wide and column.octets > _INDEXED_BYTES_MAX and at not in logged.key:
+            if (
+                self.is_wide
+                and column.max_length_bytes > _INDEXED_BYTES_MAX
+                and at not in logged.key
+            ):
                 type_ = _OFF_PAGE_COLUMN_TYPES.get(column.type, type_)
             if column.charset != "binary":
                 type_ += f" CHARACTER SET {column.charset} COLLATE {column.collation}"
@@ -94,8 +100,10 @@ class StageTables:
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 
 
-def _members_may_be_misreported(column: Definition) -> bool:
+def _members_may_be_misreported(column: ColumnDefinition) -> bool:
     """Tell whether information_schema may misreport an ENUM or SET, by showing `?` for emoji or
     bytes.
     """
-    return column.type in {"enum", "set"} and ("?" in column.declared or column.charset == "binary")
+    return column.type in {"enum", "set"} and (
+        "?" in column.declared_type or column.charset == "binary"
+    )

@@ -18,10 +18,10 @@ from enum import IntEnum
 from typing import Final
 
 from kingbus.procedures.mistakes.comparison import values_identical_sql
-from kingbus.procedures.mistakes.log.changes import Change, LaterOutcome, compared
+from kingbus.procedures.mistakes.log.changes import LaterRowOutcome, NetRowChange, columns_to_verify
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.shapes import quote_table_name, quoted
-from kingbus.procedures.undo.stage_tables import StageTables
+from kingbus.procedures.mistakes.shapes import quote_qualified_name, quote_table_name
+from kingbus.procedures.undo.stage_tables import TemporaryTableDdlBuilder
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
@@ -82,7 +82,8 @@ class SkipReason(IntEnum):
 class UndoSqlBuilder:
     """Builds the SQL statements that compare and undo the rows of one table.
 
-    The methods below `values` depend on the rows that `values` has seen, so load the rows first.
+    The methods below `temporary_rows_for_change` depend on the rows that
+    `temporary_rows_for_change` has seen, so load the rows first.
     """
 
     def __init__(self, logged: TableChangeDecoder, number: int) -> None:
@@ -93,45 +94,55 @@ class UndoSqlBuilder:
         self._known = [at for at in self._written if at not in logged.added]
         self._masked: set[int] = set()
         self._tied = self._count = 0
-        referenced = (logged.places[c] for key in logged.shape.children for c in key.referenced)
-        referring = logged.places.keys() & {c for key in logged.shape.parents for c in key.columns}
+        referenced = (
+            logged.places[c]
+            for key in logged.shape.foreign_keys_from_children
+            for c in key.referenced_columns
+        )
+        referring = logged.places.keys() & {
+            c for key in logged.shape.foreign_keys_to_parents for c in key.columns
+        }
         self._held = sorted({*self._key, *referenced, *(logged.places[c] for c in referring)})
         schema = logged.shape.table.schema
-        self.tables = StageTables(logged, number)
+        self.tables = TemporaryTableDdlBuilder(logged, number)
         self._names = {
-            each: quoted(schema, f"#kingbus_{each}_{number}") for each in _TEMPORARY_TABLE_ALIASES
+            each: quote_qualified_name(schema, f"#kingbus_{each}_{number}")
+            for each in _TEMPORARY_TABLE_ALIASES
         }
         self._names["t"] = quote_table_name(logged.shape.table)
 
     # The following methods create the temporary tables and fill them with the rows to undo.
 
-    def create(self) -> Iterator[str]:
+    def create_temporary_tables_sql(self) -> Iterator[str]:
         def table(alias: str, more: str = "", places: Iterable[int] = ()) -> str:
             own = f"n BIGINT NOT NULL PRIMARY KEY{more}"
             return self.tables.create(self._names[alias], own, places)
 
         mask = f"mask VARBINARY({len(self._all)})"
         facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL, written BOOL"
-        yield from self.tables.create_model()
+        yield from self.tables.create_defaultless_copy_sql()
         yield table("p", f", kind BINARY(6), {mask}, {facts}")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
         for alias in self._expand_split_table_aliases("lfwh"):
             yield table(alias, places=self._column_indexes_of_table(alias))
 
-    def drop(self) -> str:
+    def drop_temporary_tables_sql(self) -> str:
         return (
             "DROP TEMPORARY TABLE IF EXISTS "
             f"{', '.join(self._names[it] for it in _TEMPORARY_TABLE_ALIASES)}"
         )
 
-    def inserts(self) -> dict[str, str]:
-        """Return the start of an INSERT for each temporary table, to which `Session.load` appends
-        rows.
+    def insert_prefixes_by_alias(self) -> dict[str, str]:
+        """Return the start of an INSERT for each temporary table, to which
+        `Session.insert_rows_in_batches` appends rows.
         """
-        return {alias: self.insert(alias) for alias in self._expand_split_table_aliases("plfwm")}
+        return {
+            alias: self.insert_prefix_sql(alias)
+            for alias in self._expand_split_table_aliases("plfwm")
+        }
 
-    def insert(self, alias: str) -> str:
+    def insert_prefix_sql(self, alias: str) -> str:
         """Build the start of an INSERT into all columns of the table with this alias."""
         if alias == "t":
             columns = ", ".join(self._columns[at].quoted for at in self._written)
@@ -141,20 +152,22 @@ class UndoSqlBuilder:
         columns = "".join(f", c{at}" for at in self._column_indexes_of_table(alias))
         return f"INSERT INTO {self._names[alias]} (n{columns})"
 
-    def values(self, number: int, change: Change) -> Iterator[tuple[str, str]]:
+    def temporary_rows_for_change(
+        self, number: int, change: NetRowChange
+    ) -> Iterator[tuple[str, str]]:
         """Yield the alias of each temporary table that gets a row for this change, with the row's
         values.
         """
-        former, left = change.former, change.left
+        former, left = change.before_image, change.after_image
         kind, mask = INSERT if former else DELETE, ""
         if former and left:
             kind = UPDATE
             changed = {
                 at
                 for at in self._all
-                if (change.is_replaced and left[at]) or former[at] != left[at]
+                if (change.is_key_taken_over and left[at]) or former[at] != left[at]
             }
-            fixed = compared(change, self._logged.clocks) & changed
+            fixed = columns_to_verify(change, self._logged.clocks) & changed
             mask = "".join(
                 _PUT_BACK if at in fixed else _CLOCK if at in changed else _KEPT for at in self._all
             )
@@ -163,27 +176,32 @@ class UndoSqlBuilder:
             former = [former[at] if at in sent else "NULL" for at in self._all]
             left = [left[at] if at in sent else "NULL" for at in self._all]
         if self._logged.added:
-            former = [value or self._logged.default(at) for at, value in enumerate(former)]
+            former = [
+                value or self._logged.added_column_value(at) for at, value in enumerate(former)
+            ]
             left = [value or "NULL" for value in left]
-        self._tied += change.is_tied
+        self._tied += change.is_in_key_swap_group
         self._count = number + 1
-        facts = f"{change.copies},{number - change.copy},{change.fate},{change.is_tied:d}"
-        yield "p", f"{number},'{kind}','{mask}',{facts},{change.is_written:d}"
+        facts = (
+            f"{change.duplicate_count},{number - change.duplicate_index},{change.fate},"
+            f"{change.is_in_key_swap_group:d}"
+        )
+        yield "p", f"{number},'{kind}','{mask}',{facts},{change.has_other_columns_updated:d}"
         for alias, image in ("f" if left else "w", former), ("l", left):
             if image and self.tables.is_wide:
                 yield alias, ",".join((str(number), *image[::2]))
                 yield f"{alias}2", ",".join((str(number), *image[1::2]))
             elif image:
                 yield alias, f"{number},{','.join(image)}"
-        if change.is_broken:
+        if change.has_interleaved_change:
             yield "m", f"{number},{SkipReason.BETWEEN}"
-        elif change.fate == LaterOutcome.MOVED:
+        elif change.fate == LaterRowOutcome.MOVED:
             yield "m", f"{number},{SkipReason.MOVED}"
 
     # The following methods compare the rows to undo with the real table, and decide which rows to
     # skip.
 
-    def compare(self, lock: str) -> Iterator[str]:
+    def mark_changed_rows_sql(self, lock: str) -> Iterator[str]:
         """Yield SQL that marks a row to be skipped if the row has changed since the transactions to
         undo.
 
@@ -198,7 +216,7 @@ class UndoSqlBuilder:
             # Store one checksum for each group of identical rows, because joining identical rows to
             # each other would square their number.
             yield (
-                f"{self.insert('d')} SELECT p.n, {self._row_checksum_sql(alias)}"
+                f"{self.insert_prefix_sql('d')} SELECT p.n, {self._row_checksum_sql(alias)}"
                 f" FROM {self._from_tables_sql('p' + alias)} WHERE p.model = p.n"
             )
 
@@ -213,7 +231,7 @@ class UndoSqlBuilder:
                 f" {self._equal_count_clauses(alias, lock)} <> {expected}"
             )
 
-    def plan(self, written: Iterable[ForeignKey]) -> Iterator[str]:
+    def compute_restored_rows_sql(self, written: Iterable[ForeignKey]) -> Iterator[str]:
         """Yield SQL that computes the rows to restore, after marking as skipped the rows whose
         later changes show only in the binlog and not in their current values.
 
@@ -221,19 +239,20 @@ class UndoSqlBuilder:
         """
         yield self.unplan_skipped_rows_sql()
         for fate, mark in (
-            (LaterOutcome.REWRITTEN, SkipReason.REWRITTEN),
-            (LaterOutcome.ADOPTED, SkipReason.ADOPTED),
+            (LaterRowOutcome.REWRITTEN, SkipReason.REWRITTEN),
+            (LaterRowOutcome.ADOPTED, SkipReason.ADOPTED),
         ):
             yield (
-                f"{self.insert('m')} SELECT n, {mark} FROM "
+                f"{self.insert_prefix_sql('m')} SELECT n, {mark} FROM "
                 f"{self._from_tables_sql('p')} WHERE fate = {fate}"
             )
         for key in written:
-            own = self.qualify_column_names("l", key.referenced)
+            own = self.qualify_column_names("l", key.referenced_columns)
             yield (
                 f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {SkipReason.INHERITED}"
                 f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN {quote_table_name(key.child)} c"
-                f" ON {pairs('c', key.columns, own)} WHERE p.tied AND p.kind = '{UPDATE}'"
+                f" ON {columns_equal_values_sql('c', key.columns, own)} "
+                f"WHERE p.tied AND p.kind = '{UPDATE}'"
                 f" AND {_ROW_RANGE_PLACEHOLDER}"
             )
         yield self.unplan_skipped_rows_sql()
@@ -241,12 +260,12 @@ class UndoSqlBuilder:
             held = self._column_list_sql("t" if self._key else "l", self._held)
             found = self._join_real_table_sql("l") if self._key else ""
             yield (
-                f"{self.insert('h')} SELECT p.n, {held}"
+                f"{self.insert_prefix_sql('h')} SELECT p.n, {held}"
                 f" FROM {self._from_tables_sql('pl')} {found} WHERE {_ROW_RANGE_PLACEHOLDER}"
             )
         for piece in self._expand_split_table_aliases("w") if self._masked else ():
             yield (
-                f"{self.insert(piece)} SELECT p.n, "
+                f"{self.insert_prefix_sql(piece)} SELECT p.n, "
                 f"{self._column_list_sql('t', self._column_indexes_of_table(piece))}"
                 f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l')} "
                 f"WHERE p.kind = '{UPDATE}' AND {_ROW_RANGE_PLACEHOLDER}"
@@ -257,7 +276,8 @@ class UndoSqlBuilder:
                 f" SET {self._qualified_column_sql('w', at)} = "
                 f"{self._qualified_column_sql('f', at)}"
                 f" WHERE {_column_mask_code_sql(at)} = '{_PUT_BACK}'"
-                f" OR {_column_mask_code_sql(at)} = '{_CLOCK}' AND {self._same('w', 'l', [at])}"
+                f" OR {_column_mask_code_sql(at)} = '{_CLOCK}' AND "
+                f"{self._columns_identical_sql('w', 'l', [at])}"
             )
 
     def _compare_by_key(self, lock: str) -> Iterator[str]:
@@ -265,7 +285,8 @@ class UndoSqlBuilder:
         yield (
             f"{mark} {SkipReason.UNDONE} FROM {self._from_tables_sql('pw')} "
             f"{self._join_real_table_sql('w')}"
-            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND {self._same('t', 'w', self._known)}{lock}"
+            f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
+            f"{self._columns_identical_sql('t', 'w', self._known)}{lock}"
         )
         # Count a missing row as deleted only if the binlog shows a DELETE, because otherwise a
         # cascade or a trigger may have changed the row's key.
@@ -275,7 +296,7 @@ class UndoSqlBuilder:
             f"{SkipReason.CHANGED})"
             f" FROM {self._from_tables_sql('pl')} {self._join_real_table_sql('l', 'LEFT JOIN')}"
             f" WHERE {_ROW_RANGE_PLACEHOLDER} AND p.kind = '{DELETE}' AND ({absent}"
-            f" OR NOT {self._same('t', 'l', self._known)}){lock}"
+            f" OR NOT {self._columns_identical_sql('t', 'l', self._known)}){lock}"
         )
         if self._masked:
             yield (
@@ -299,7 +320,7 @@ class UndoSqlBuilder:
         return (
             f"DELETE FROM {self._names['d']}",
             (
-                f"{self.insert('d')} SELECT p.n, {self._row_checksum_sql('h')} "
+                f"{self.insert_prefix_sql('d')} SELECT p.n, {self._row_checksum_sql('h')} "
                 f"FROM {self._from_tables_sql('ph')}"
             ),
         )
@@ -310,7 +331,7 @@ class UndoSqlBuilder:
         The conflicting row is either a row that the undo does not change, or a newer row that the
         undo also restores.
         """
-        for names in self._logged.shape.unique if self._key else ():
+        for names in self._logged.shape.unique_keys if self._key else ():
             places = [self._logged.places.get(name, -1) for name in names]
             if -1 not in places and (inserts or self._masked.intersection(places)):
                 yield (
@@ -320,7 +341,7 @@ class UndoSqlBuilder:
                     f" ON {self._columns_equal_sql('t', 'w', places)} "
                     f"LEFT JOIN {self._join_by_checksum_sql()}"
                     f" {self._join_by_row_number_sql('h', 'd', 'LEFT JOIN')}"
-                    f" AND {self._same('t', 'h', self._key)}"
+                    f" AND {self._columns_identical_sql('t', 'h', self._key)}"
                     f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
                     f"{_writes_any_column(places)} GROUP BY p.n HAVING "
                     f"COUNT(h.n) = 0{lock}"
@@ -369,9 +390,9 @@ class UndoSqlBuilder:
             f" ORDER BY m.mark = {SkipReason.UNDONE}, m.n LIMIT {limit}"
         )
 
-    def skipped(self) -> str:
+    def select_skipped_rows_sql(self) -> str:
         """Build a query for the row number and the SkipReason of each row that the undo skips. The
-        query is meant for `Session.pages`.
+        query is meant for `Session.query_in_pages`.
         """
         return (
             f"SELECT m.n, m.mark FROM {self._from_tables_sql('m')} "
@@ -396,7 +417,7 @@ class UndoSqlBuilder:
         """
 
         def value(literal: str, at: int) -> str:
-            charset = quoted(self._columns[at].charset)
+            charset = quote_qualified_name(self._columns[at].charset)
             text = f"CONVERT({literal} USING {charset})" if literal.startswith("X'") else literal
             return f"{text} AS c{at}"
 
@@ -434,7 +455,7 @@ class UndoSqlBuilder:
     def qualify_column_names(self, alias: str, names: Iterable[str]) -> list[str]:
         return [self._qualified_column_sql(alias, self._logged.places[name]) for name in names]
 
-    def balance(self, table: str, places: Sequence[int]) -> Iterator[str]:
+    def fill_row_delta_table_sql(self, table: str, places: Sequence[int]) -> Iterator[str]:
         """Yield SQL that stores the undo's net effect on the columns `places` in the temporary
         `table`: a row with sign 1 for each row that the undo adds, and with sign -1 for each row
         that it removes. A dry run uses the sums to predict foreign key violations.
@@ -455,11 +476,11 @@ class UndoSqlBuilder:
         """
         if self._masked:
             kept = " AND ".join(
-                f"({_writes_any_column([at])} OR {self._same('t', 'w', [at])})"
+                f"({_writes_any_column([at])} OR {self._columns_identical_sql('t', 'w', [at])})"
                 for at in self._written
             )
             yield (
-                f"{self.insert('m')} SELECT p.n, {SkipReason.CHANGED} "
+                f"{self.insert_prefix_sql('m')} SELECT p.n, {SkipReason.CHANGED} "
                 f"FROM {self._from_tables_sql('plw')}"
                 f" {self._join_real_table_sql('l', 'LEFT JOIN')}"
                 f" WHERE {_ROW_RANGE_PLACEHOLDER} AND NOT ({kept} AND "
@@ -517,7 +538,7 @@ class UndoSqlBuilder:
 
     def select_insert_times_sql(self, at: int) -> str:
         """Build a query for the rows to insert, each with the Unix time in column `at`, for
-        `Session.pages`.
+        `Session.query_in_pages`.
         """
         time = f"IFNULL(UNIX_TIMESTAMP({self._qualified_column_sql('w', at)}), 0)"
         return f"SELECT p.n, {time} FROM {self._from_tables_sql('pw')} WHERE p.kind = '{INSERT}'"
@@ -555,9 +576,10 @@ class UndoSqlBuilder:
         """
         return f"DELETE t FROM {self._join_by_all_values_sql('w')}"
 
-    def lacking(self) -> str:
+    def select_missing_rows_sql(self) -> str:
         """Build a query for the numbers of the rows that the undo must restore and that are still
-        missing from the real table. The query can be read page by page with `Session.pages`.
+        missing from the real table. The query can be read page by page with
+        `Session.query_in_pages`.
         """
         rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w', 'LEFT JOIN')}"
         return f"SELECT p.n FROM {rows} WHERE {self._row_is_absent_sql('t')}"
@@ -570,7 +592,7 @@ class UndoSqlBuilder:
         former time.
         """
         times = "".join(
-            f"IF({self._same('t', 'w', [at])}, NULL, "
+            f"IF({self._columns_identical_sql('t', 'w', [at])}, NULL, "
             f"UNIX_TIMESTAMP({self._qualified_column_sql('w', at)})), "
             for at in self._written
             if self._columns[at].type in DATE_TIME_COLUMN_TYPES
@@ -597,7 +619,7 @@ class UndoSqlBuilder:
         return (
             f"SELECT {self._row_label_sql('w')} FROM {self._from_tables_sql('pw')} "
             f"{self._join_real_table_sql('w', 'LEFT JOIN')}"
-            f" WHERE NOT {self._same('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
+            f" WHERE NOT {self._columns_identical_sql('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
         )
 
     def select_undeleted_row_sql(self) -> str:
@@ -609,7 +631,8 @@ class UndoSqlBuilder:
         return (
             f"SELECT {self._row_label_sql('l')} FROM {self._from_tables_sql('pl')} "
             f"{self._join_real_table_sql('l')}"
-            f" WHERE p.kind = '{DELETE}' AND {self._same('t', 'l', self._key)} LIMIT 1 FOR UPDATE"
+            f" WHERE p.kind = '{DELETE}' AND "
+            f"{self._columns_identical_sql('t', 'l', self._key)} LIMIT 1 FOR UPDATE"
         )
 
     def miscopied_value_queries(self) -> Iterator[str]:
@@ -637,7 +660,7 @@ class UndoSqlBuilder:
 
     def _from_orphan_rows_sql(self, key: ForeignKey) -> str:
         places = [self._logged.places.get(name, -1) for name in key.columns]
-        own = [f"t.{quoted(name)}" for name in key.columns]
+        own = [f"t.{quote_qualified_name(name)}" for name in key.columns]
         rows, written = self._join_by_all_values_sql("w"), "TRUE"
         if self._key:
             rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
@@ -659,14 +682,15 @@ class UndoSqlBuilder:
         return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
 
     def _from_referenced_rows_sql(self, key: ForeignKey) -> str:
-        own = [f"h.c{self._logged.places[name]}" for name in key.referenced]
+        own = [f"h.c{self._logged.places[name]}" for name in key.referenced_columns]
         return (
             f"FROM {self._from_tables_sql('phl')}"
-            f" STRAIGHT_JOIN {quote_table_name(key.child)} c ON {pairs('c', key.columns, own)}"
+            f" STRAIGHT_JOIN {quote_table_name(key.child)} c ON "
+            f"{columns_equal_values_sql('c', key.columns, own)}"
             f" {_orphan_clauses(key, own, 'TRUE')}"
         )
 
-    def moves(self, names: Iterable[str]) -> bool:
+    def restores_any_column(self, names: Iterable[str]) -> bool:
         """Tell whether the undo restores any of these columns in an updated row."""
         return any(self._logged.places[name] in self._masked for name in names)
 
@@ -674,12 +698,15 @@ class UndoSqlBuilder:
 
     def _insert_restored_rows_sql(self) -> str:
         return (
-            f"{self.insert('t')} SELECT {self._column_list_sql('w', self._written)} "
+            f"{self.insert_prefix_sql('t')} SELECT {self._column_list_sql('w', self._written)} "
             f"FROM {self._from_tables_sql('pw')}"
         )
 
     def _row_is_wrong_sql(self, among: Sequence[int]) -> str:
-        return f"NOT {self._same('t', 'w', self._written)} AND {_row_number_filter(among)}"
+        return (
+            f"NOT {self._columns_identical_sql('t', 'w', self._written)} "
+            f"AND {_row_number_filter(among)}"
+        )
 
     def _auto_updated_column_indexes(self) -> set[int]:
         return {at for at in self._all if self._columns[at].updates_itself}
@@ -726,7 +753,7 @@ class UndoSqlBuilder:
         With stale statistics, which are common after a mistake, the server would otherwise scan the
         table once for each row.
         """
-        index = f"FORCE INDEX ({quoted(self._logged.shape.key_index)})"
+        index = f"FORCE INDEX ({quote_qualified_name(self._logged.shape.key_index_name)})"
         return (
             f"{how} {self._names['t']} {real} {index} ON "
             f"{self._columns_equal_sql(real, alias, self._key)}"
@@ -736,7 +763,7 @@ class UndoSqlBuilder:
         return (
             f"{self._from_tables_sql('t')} STRAIGHT_JOIN {self._join_by_checksum_sql()}"
             f" {self._join_by_row_number_sql(alias, 'd')}"
-            f" AND {self._same('t', alias, self._written)}"
+            f" AND {self._columns_identical_sql('t', alias, self._written)}"
         )
 
     def _equal_count_clauses(self, alias: str, lock: str) -> str:
@@ -775,7 +802,7 @@ class UndoSqlBuilder:
             for at in places
         )
 
-    def _same(self, one: str, two: str, places: Iterable[int]) -> str:
+    def _columns_identical_sql(self, one: str, two: str, places: Iterable[int]) -> str:
         """Build the condition that these columns are equal byte for byte."""
         each = (
             values_identical_sql(
@@ -789,7 +816,8 @@ class UndoSqlBuilder:
 
     def _restored_columns_match_sql(self, one: str, two: str) -> str:
         each = (
-            f"({_column_mask_code_sql(at)} <> '{_PUT_BACK}' OR {self._same(one, two, [at])})"
+            f"({_column_mask_code_sql(at)} <> '{_PUT_BACK}' OR "
+            f"{self._columns_identical_sql(one, two, [at])})"
             for at in sorted(self._masked)
         )
         return f"({' AND '.join(each)})"
@@ -828,7 +856,7 @@ def count_orphans(key: ForeignKey) -> str:
     The undo runs the query before and after its changes, in one snapshot, to detect orphans that
     triggers create.
     """
-    own = [f"c.{quoted(name)}" for name in key.columns]
+    own = [f"c.{quote_qualified_name(name)}" for name in key.columns]
     return (
         f"SELECT COUNT(*) FROM {quote_table_name(key.child)} c {_orphan_clauses(key, own, 'TRUE')}"
     )
@@ -851,14 +879,16 @@ def _row_number_filter(numbers: Sequence[int]) -> str:
     return f"p.n IN ({', '.join(map(str, numbers))})" if numbers else "TRUE"
 
 
-def pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
+def columns_equal_values_sql(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
     both = zip(names, values, strict=True)
-    return " AND ".join(f"{alias}.{quoted(name)} = {value}" for name, value in both)
+    return " AND ".join(f"{alias}.{quote_qualified_name(name)} = {value}" for name, value in both)
 
 
 def _orphan_clauses(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
-        f"LEFT JOIN {quote_table_name(key.parent)} r ON {pairs('r', key.referenced, values)}"
-        f" WHERE ({condition}) AND {given} AND r.{quoted(key.referenced[0])} <=> NULL"
+        f"LEFT JOIN {quote_table_name(key.parent)} r ON "
+        f"{columns_equal_values_sql('r', key.referenced_columns, values)}"
+        f" WHERE ({condition}) AND {given} AND "
+        f"r.{quote_qualified_name(key.referenced_columns[0])} <=> NULL"
     )

@@ -11,7 +11,7 @@ from itertools import islice, takewhile
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.data_migrations import DataMigration
+from kingbus.procedures.mistakes.data_migrations import SuspectedDataMigration
 from kingbus.procedures.mistakes.history import RelayLogClient, format_table_patterns
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.found import FoundTransaction, is_logged_after
@@ -35,7 +35,7 @@ def check_swapped_table_copies(
     logged: TableChangeDecoder,
     decoders: RowDecoderCache,
     others: GtidSet,
-) -> Iterator[DataMigration]:
+) -> Iterator[SuspectedDataMigration]:
     """Find the online schema changes that have replaced a table to undo with a copy since the
     selected transactions. Yield a DataMigration if the copy was made by hand or may have skipped a
     column.
@@ -44,13 +44,18 @@ def check_swapped_table_copies(
     restores.
     """
     table, timeline = logged.shape.table, decoders.timeline
-    for copy in logged.course.copies:
-        created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
+    for copy in logged.course.shadow_copies:
+        created, swap = (
+            timeline.ddl[point].transaction
+            for point in (copy.create_table_position, copy.swap_statement.history_position)
+        )
         shadow = format_table_patterns([copy.shadow])
         # Ignore single-row inserts if an online schema change tool made the copy, because those
         # only repeat the application's inserts.
-        min_rows = 2 if copy.is_by_tool else None
-        hits = history.after(created, others, table=shadow, kind=INSERT, min_rows=min_rows)
+        min_rows = 2 if copy.is_made_by_known_tool else None
+        hits = history.iter_transactions_after(
+            created, others, table=shadow, kind=INSERT, min_rows=min_rows
+        )
         chunks: list[FoundTransaction] = [
             {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
             for hit in islice(
@@ -63,31 +68,39 @@ def check_swapped_table_copies(
         values = _CopiedValues(
             table, copy, decoders, chunks[:: len(chunks) // _SAMPLED_TRANSACTIONS_MAX + 1]
         )
-        history.read(list(values.chunks.values()), values)
-        steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
-        changed = [each for each in trace_column_changes(steps) if each.new]
+        history.stream_transactions(list(values.chunks.values()), values)
+        steps = (
+            it
+            for it in logged.course.steps
+            if copy.create_table_position
+            < it.history_position
+            < copy.swap_statement.history_position
+        )
+        changed = [each for each in trace_column_changes(steps) if each.new_name]
         # An online schema change tool fills an added column with its constant default, which
         # restored rows get too. So report an added column only if its copied values vary.
-        if copy.is_by_tool:
+        if copy.is_made_by_known_tool:
             changed = [
                 each
                 for each in changed
-                if not each.old and _has_constant_default(each) and len(values.values[each.new]) > 1
+                if not each.old_name
+                and _has_constant_default(each)
+                and len(values.values[each.new_name]) > 1
             ]
         if columns := sorted(set(_find_uncopied_columns(session, logged, values))):
             text += f", which seems to have skipped column {', '.join(columns)}"
-        elif changed or not copy.is_by_tool:
-            columns = [each.new for each in changed]
+        elif changed or not copy.is_made_by_known_tool:
+            columns = [each.new_name for each in changed]
             filled = f"column {', '.join(columns)}" if columns else "its columns"
             text += f", and the log does not show with what {chunks[0]['gtid']} filled {filled}"
         else:
             continue
-        yield DataMigration(
+        yield SuspectedDataMigration(
             table=table,
             gtid=str(chunks[0]["gtid"]),
-            columns=columns,
-            text=text,
-            is_dependent=bool(columns),
+            affected_columns=columns,
+            description=text,
+            needs_restored_rows=bool(columns),
         )
 
 
@@ -111,9 +124,9 @@ class _CopiedValues(TransactionReader):
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         self._room -= len(event)
-        if table.meets(self._shadow) and self._room > 0:
+        if table.may_be_same_table(self._shadow) and self._room > 0:
             point = self._decoders.timeline.ddl_position_of(self.chunks[self.gtid])
-            decoder = self._decoders.of(self._table, table_map, point)
+            decoder = self._decoders.decoder_for_table_map(self._table, table_map, point)
             (rows,) = decoder.decode_all([event])
             for column, values in zip(decoder.columns, zip(*rows.after, strict=True), strict=False):
                 if len(self.values[column.name]) < 2:
@@ -133,7 +146,7 @@ def _find_uncopied_columns(
         for value in values
         if value and _is_column_default(session, logged, column.quoted, value)
     }
-    for before, after in logged.steps(lambda _: None) if defaults else ():
+    for before, after in logged.iter_row_changes(lambda _: None) if defaults else ():
         for at, default in defaults.items() if before else ():
             if before[at] not in {"", default} and before[at : at + 1] != after[at : at + 1]:
                 yield logged.columns[at].name
@@ -148,11 +161,14 @@ def _is_column_default(
         f"SELECT DEFAULT({column}) <=> {value} FROM {quote_table_name(logged.shape.table)} LIMIT 1"  # noqa: S608
     )
     try:
-        return any(is_default for (is_default,) in session.ask(query))
+        return any(is_default for (is_default,) in session.query_rows(query))
     # The server rejects DEFAULT() if the column has no default, or if its default is an expression.
     except ServerRefusedError:
         return False
 
 
 def _has_constant_default(added: ColumnHistory) -> bool:
-    return not any(it.default is None or it.is_generated or it.is_numbered for _, it in added.specs)
+    return not any(
+        it.default is None or it.is_generated or it.is_auto_increment
+        for _, it in added.definitions_by_statement
+    )

@@ -4,9 +4,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.shapes import quoted
+from kingbus.procedures.mistakes.shapes import quote_qualified_name
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.hazards import keys_cascading_update
 from kingbus.procedures.undo.reports import TableReport
@@ -40,7 +40,7 @@ _FOREIGN_KEY_REASONS: Final = {
 
 
 class TableUndo:
-    """Loads, compares and undoes the rows of one table. The methods raise RefusedError and
+    """Loads, compares and undoes the rows of one table. The methods raise UndoRefusedError and
     ServerError.
     """
 
@@ -92,7 +92,7 @@ class TableUndo:
         return (
             self.logged.use.kinds == {DELETE}
             and bool(self.shape.key)
-            and self.shape.shows_triggers
+            and self.shape.are_triggers_visible
             and not self.logged.is_migrated
             and not self.computes_local_times
             and not any(trigger.kind == INSERT for trigger in self.shape.triggers)
@@ -132,7 +132,9 @@ class TableUndo:
         key error reveals it.
         """
         logged = self.logged
-        return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
+        return logged.has_later_delete_or_key_change(advance) and any(
+            c.fate for c in logged.iter_net_changes(advance)
+        )
 
     def format_newly_inserted_keys(self) -> None:
         """Format the keys of the first rows that later transactions inserted into this table, which
@@ -142,7 +144,7 @@ class TableUndo:
         row is locked.
         """
         queries = map(self.stage.label_row_values_sql, self.logged.new_rows.first)
-        self._new_keys = [self._session.ask(query)[0][0] for query in queries]
+        self._new_keys = [self._session.query_rows(query)[0][0] for query in queries]
 
     def _make_table_report(self, **found: Any) -> TableReport:
         return TableReport(
@@ -153,8 +155,8 @@ class TableUndo:
         )
 
     def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
-        rows = (("t", ",".join(before)) for before, _ in self.logged.steps(advance))
-        count = self._session.load({"t": self.stage.insert("t")}, rows)
+        rows = (("t", ",".join(before)) for before, _ in self.logged.iter_row_changes(advance))
+        count = self._session.insert_rows_in_batches({"t": self.stage.insert_prefix_sql("t")}, rows)
         return self._make_table_report(insert=count)
 
     def load(self, advance: Callable[[int], None]) -> None:
@@ -163,26 +165,26 @@ class TableUndo:
         """
 
         def rows() -> Iterator[tuple[str, str]]:
-            for number, change in enumerate(self.logged.changes(advance)):
-                self.has_replaced_rows |= change.is_replaced
-                yield from self.stage.values(number, change)
+            for number, change in enumerate(self.logged.iter_net_changes(advance)):
+                self.has_replaced_rows |= change.is_key_taken_over
+                yield from self.stage.temporary_rows_for_change(number, change)
 
-        self._session.run(f"USE {quoted(self.shape.table.schema)}")
+        self._session.run(f"USE {quote_qualified_name(self.shape.table.schema)}")
         # Turn strict SQL mode off while creating the temporary tables, because it rejects some
         # existing types, such as an ENUM with a duplicate member.
         self._session.run(SET_NON_STRICT_MODE_SQL)
         self._create_temporary_tables()
         self._session.run(SET_STRICT_MODE_SQL)
-        self._session.load(self.stage.inserts(), rows())
+        self._session.insert_rows_in_batches(self.stage.insert_prefixes_by_alias(), rows())
         self.format_newly_inserted_keys()
 
     def _create_temporary_tables(self) -> None:
         try:
-            self._session.run(*self.stage.create())
+            self._session.run(*self.stage.create_temporary_tables_sql())
         except ServerError as error:
             if not self.stage.tables.work_around_error(error.code):
                 raise
-            self._session.run(self.stage.drop())
+            self._session.run(self.stage.drop_temporary_tables_sql())
             self._create_temporary_tables()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
@@ -200,10 +202,10 @@ class TableUndo:
                     session.run(part)
 
         if locks or not self._is_compared:
-            run(stage.compare(lock))
+            run(stage.mark_changed_rows_sql(lock))
             if not self.shape.key:
                 self._scan_keyless_table(lock)
-            run(stage.plan(self.written_children))
+            run(stage.compute_restored_rows_sql(self.written_children))
         else:
             session.run(stage.unplan_skipped_rows_sql())
         self._is_compared = True
@@ -211,7 +213,7 @@ class TableUndo:
         # more rows are skipped.
         for _ in range(_UNIQUE_KEY_PASSES_MAX):
             self.planned = {
-                kind.decode(): n for kind, n in session.ask(stage.count_planned_rows_sql())
+                kind.decode(): n for kind, n in session.query_rows(stage.count_planned_rows_sql())
             }
             marking = list(stage.mark_unique_conflicts_sql(lock, inserts=INSERT in self.planned))
             if not marking:
@@ -220,23 +222,23 @@ class TableUndo:
             if not session.run(stage.unplan_skipped_rows_sql()):
                 break
         else:
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"cannot decide which rows to undo: a long chain of rows of {self.shape.table} "
                 "need each other's unique values, and another row has taken the first of these "
                 "values"
             )
         self.fired = set(self.planned)
         self._marked = {
-            mark: count for mark, count, *_ in session.ask(stage.count_skipped_rows_sql())
+            mark: count for mark, count, *_ in session.query_rows(stage.count_skipped_rows_sql())
         }
-        named = session.ask(stage.label_skipped_rows_sql(limit)) if self._marked else []
+        named = session.query_rows(stage.label_skipped_rows_sql(limit)) if self._marked else []
         reasons = (
             _SKIP_REASON_TEXTS
             if self.shape.key
             else _SKIP_REASON_TEXTS | {SkipReason.MOVED: _SKIP_REASON_TEXTS[SkipReason.CHANGED]}
         )
-        ((written,),) = session.ask(stage.count_rewritten_rows_sql())
-        written_keys = session.ask(stage.label_rewritten_rows_sql(limit)) if written else []
+        ((written,),) = session.query_rows(stage.count_rewritten_rows_sql())
+        written_keys = session.query_rows(stage.label_rewritten_rows_sql(limit)) if written else []
         return self._make_table_report(
             written_since=written,
             written_keys=[key for (key,) in written_keys],
@@ -260,46 +262,46 @@ class TableUndo:
             self.is_unscanned = None in found
             if self.is_unscanned or not any(found):
                 return
-        self._session.run(*(f"{self.stage.insert('m')} {query}" for query in queries))
+        self._session.run(*(f"{self.stage.insert_prefix_sql('m')} {query}" for query in queries))
 
     def check(self, *, is_proven_undone: bool) -> None:
-        """Raise RefusedError if no option could make the undo of this table correct, for example
-        because rows without a key are ambiguous.
+        """Raise UndoRefusedError if no option could make the undo of this table correct, for
+        example because rows without a key are ambiguous.
 
         `is_proven_undone` means that other tables prove the transactions to be undone already.
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
             if self.planned or self._marked.keys() != {SkipReason.UNDONE}:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"{table} has no usable key, so the rows to undo cannot be identified: some "
                     "have changed since, or equal others in the table"
                 )
             if UPDATE not in self.logged.use.kinds and not is_proven_undone:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"{table} has no usable key, so it is unclear whether its rows need an undo: "
                     "they look undone already, but equal rows or later changes would look the "
                     "same"
                 )
         if (
             self.logged.rows.is_entangled
-            and self._session.ask(self.stage.splits_tied_rows_query())[0][0]
+            and self._session.query_rows(self.stage.splits_tied_rows_query())[0][0]
         ):
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
                 "some of them have changed since the selected transactions"
             )
         if self.logged.rows.is_entangled and self.logged.added:
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and "
                 "columns were added since the selected transactions"
             )
         if self.logged.rows.is_entangled and self._update_triggers_cascade():
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"the undo cannot be exact: rows of {table} have taken each other's keys, and a "
                 "foreign key has cascaded those changes to child rows"
             )
-        if UPDATE in self.planned and self.stage.moves(self.shape.key):
+        if UPDATE in self.planned and self.stage.restores_any_column(self.shape.key):
             self._check_copying_triggers()
 
     def _check_copying_triggers(self) -> None:
@@ -311,7 +313,7 @@ class TableUndo:
         table, own = self.shape.table, self.shape.triggers
         for copy in triggers.find_trigger_filled_copies(table, own, ()):
             if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old_row for t in own):
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"the triggers that copy {table} to {copy} do not follow changed keys",
                     hint=f"stop that schema change, drop its triggers and {copy}, and repeat the "
                     "command",
@@ -324,7 +326,7 @@ class TableUndo:
         """
         for parent in self.logged.parents:
             if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"restored rows of {self.shape.table} could get the wrong parent: keys of "
                     f"{parent.key.parent} have passed to other rows, and the undo would skip some "
                     "of those because they have changed since"
@@ -339,26 +341,26 @@ class TableUndo:
         if not (self.shape.key and self.planned):
             return set()
         if mark == SkipReason.NEEDED:
-            keys = self.shape.children if DELETE in self.planned else ()
+            keys = self.shape.foreign_keys_from_children if DELETE in self.planned else ()
             queries = map(self.stage.all_referenced_rows_sql, keys)
         else:
-            queries = map(self.stage.select_all_orphans_sql, self.shape.parents)
-        return {number for query in queries for (number,) in self._session.ask(query)}
+            queries = map(self.stage.select_all_orphans_sql, self.shape.foreign_keys_to_parents)
+        return {number for query in queries for (number,) in self._session.query_rows(query)}
 
-    def read(self, query: str) -> Iterator[tuple[Any, ...]]:
+    def query_in_row_ranges(self, query: str) -> Iterator[tuple[Any, ...]]:
         """Run a query of a dry run over small ranges of rows, and yield its result rows. Short
         statements do not keep a concurrent ALTER TABLE waiting.
         """
         for part in self.stage.split_by_row_ranges(query):
-            yield from self._session.ask(part)
+            yield from self._session.query_rows(part)
 
-    def keep(self, numbers: Collection[int], mark: SkipReason) -> None:
+    def mark_rows_as_skipped(self, numbers: Collection[int], mark: SkipReason) -> None:
         """Mark the rows with these numbers so that the undo skips them for the reason `mark`.
 
         Call this method between two transactions, so that a rollback does not remove the marks.
         """
         rows = (("m", f"{number},{mark}") for number in numbers)
-        self._session.load({"m": self.stage.insert("m")}, rows)
+        self._session.insert_rows_in_batches({"m": self.stage.insert_prefix_sql("m")}, rows)
 
     def skipped_rows(self) -> Iterator[dict[str, object]]:
         """Yield the skipped rows, with their values before and after the mistake.
@@ -366,29 +368,29 @@ class TableUndo:
         The rows are read from the log again, because the temporary tables have only some of the
         columns.
         """
-        changes = enumerate(self.logged.changes(lambda _: None))
+        changes = enumerate(self.logged.iter_net_changes(lambda _: None))
         names = [column.name for column in self.logged.columns]
 
         def values(image: Sequence[str]) -> dict[str, str] | None:
             return {name: each for name, each in zip(names, image, strict=False) if each} or None
 
-        for page in self._session.pages(self.stage.skipped(), "m.n"):
+        for page in self._session.query_in_pages(self.stage.select_skipped_rows_sql(), "m.n"):
             for number, mark in page:
                 change = next(each for at, each in changes if at == number)
                 yield {
                     "table": str(self.shape.table),
                     "reason": _SKIP_REASON_TEXTS[mark],
-                    "former": values(change.former),
-                    "mistaken": values(change.left),
+                    "former": values(change.before_image),
+                    "mistaken": values(change.after_image),
                 }
 
     def count_rows(self) -> int:
-        return int(self._session.ask(self.stage.count_rows())[0][0])
+        return int(self._session.query_rows(self.stage.count_rows())[0][0])
 
     def estimate_rows(self) -> int:
         """Count the table's rows, or use the server's statistics if that takes too long."""
         session, table = self._session, self.shape.table
-        found = session.query_with_time_limit(self.stage.count_rows()) or session.ask(
+        found = session.query_with_time_limit(self.stage.count_rows()) or session.query_rows(
             "SELECT IFNULL(MAX(table_rows), 0) FROM information_schema.tables"
             " WHERE table_schema = %s AND table_name = %s",
             (table.schema, table.name),
@@ -412,7 +414,7 @@ class TableUndo:
         if DELETE in self.planned:
             count = self._session.run(self.stage.delete_rows(DELETE))
             if count > self.planned[DELETE]:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"the undo would delete more rows of {self.shape.table} than were added by "
                     "the selected transactions"
                 )
@@ -444,8 +446,8 @@ class TableUndo:
         for way in (update, replace) if may_replace else (update,):
             # Stop if all restored rows are correct. Also stop if a restored row is missing: a
             # trigger may have given it another key, and inserting it again would duplicate it.
-            if not session.ask(stage.select_wrong_row_sql()) or session.ask(
-                f"{stage.lacking()} LIMIT 1"
+            if not session.query_rows(stage.select_wrong_row_sql()) or session.query_rows(
+                f"{stage.select_missing_rows_sql()} LIMIT 1"
             ):
                 return
             self._check_triggers_accepted(UPDATE)
@@ -459,7 +461,7 @@ class TableUndo:
 
         Times that SET timestamp does not accept are grouped under 0.
         """
-        for page in self._session.pages(query):
+        for page in self._session.query_in_pages(query):
             groups: dict[Decimal, list[int]] = {}
             for number, moment in page:
                 timestamp = Decimal(moment if 1 <= moment <= _SET_TIMESTAMP_MAX else 0)
@@ -481,7 +483,7 @@ class TableUndo:
         return None
 
     def _trigger_may_write_rows(self, kind: str) -> bool:
-        return not self.shape.shows_triggers or any(
+        return not self.shape.are_triggers_visible or any(
             trigger.kind == kind and trigger.may_write for trigger in self.shape.triggers
         )
 
@@ -514,13 +516,13 @@ class TableUndo:
             # A trigger may give all rows the same value in a unique key, so insert and correct the
             # rows one by one.
             self._check_triggers_accepted(UPDATE)
-            for page in session.pages(stage.lacking()):
+            for page in session.query_in_pages(stage.select_missing_rows_sql()):
                 for row in page:
                     session.run(stage.insert_missing_rows_sql(row), stage.correct_rows(row))
 
     def _update_triggers_cascade(self) -> bool:
         return bool(
-            keys_cascading_update(self.shape, self.logged.use.cascading, self.logged.updated)
+            keys_cascading_update(self.shape, self.logged.use.cascading_kinds, self.logged.updated)
         )
 
     def _update_restored_rows(self) -> None:
@@ -570,12 +572,12 @@ class TableUndo:
         self.verify_copied_values()
         checks += [
             (stage.select_first_orphan_sql(key), f"would refer to a row that is gone: {key}")
-            for key in shape.parents
+            for key in shape.foreign_keys_to_parents
         ]
         checks += [
             (stage.first_referenced_row_sql(key), f"is referred to by rows that stay: {key}")
-            for key in shape.children
-            if DELETE in self.planned or stage.moves(key.referenced)
+            for key in shape.foreign_keys_from_children
+            if DELETE in self.planned or stage.restores_any_column(key.referenced_columns)
         ]
         self._refuse_if_any_row_found(checks)
 
@@ -587,5 +589,5 @@ class TableUndo:
 
     def _refuse_if_any_row_found(self, checks: Iterable[tuple[str, str]]) -> None:
         for query, what in checks:
-            if wrong := self._session.ask(query):
-                raise RefusedError(f"a row of {self.shape.table} ({wrong[0][0]}) {what}")
+            if wrong := self._session.query_rows(query):
+                raise UndoRefusedError(f"a row of {self.shape.table} ({wrong[0][0]}) {what}")

@@ -11,15 +11,15 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.comparison import values_identical_sql
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.shapes import (
-    Catalogue,
     QueryFunction,
+    SchemaReader,
     TableStructure,
+    quote_qualified_name,
     quote_table_name,
-    quoted,
 )
-from kingbus.procedures.undo.plans import Plan
+from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import INSERT, Table
@@ -31,7 +31,10 @@ suspected to be a copy of the other.
 
 
 def find_original_tables(
-    mistake: Mistake, shapes: Sequence[TableStructure], catalogue: Catalogue, ask: QueryFunction
+    mistake: UnwantedTransactions,
+    shapes: Sequence[TableStructure],
+    catalogue: SchemaReader,
+    ask: QueryFunction,
 ) -> dict[Table, list[TableStructure]]:
     """Find, for each table that some of the transactions to undo fill on their own, the similar
     tables from which its rows may have been copied.
@@ -43,8 +46,10 @@ def find_original_tables(
         return {}
     timeline = mistake.timeline
     for table in filled:
-        for point, name in mistake.uses[table].names.items():
-            if not name.meets(table) and timeline.tables.name_at(table, point, point):
+        for point, name in mistake.uses[table].names_by_ddl_position.items():
+            if not name.may_be_same_table(table) and timeline.tables.get_table_name_at(
+                table, point, point
+            ):
                 # Refuse the undo, because the copy has since been renamed to replace the original
                 # table.
                 raise _make_table_copy_error(name, table)
@@ -61,7 +66,7 @@ def find_original_tables(
         return (
             len(own & theirs) >= max(2, _SHARED_COLUMN_RATIO_MIN * min(len(own), len(theirs)))
             and other != copy.table
-            and timeline.former(other, timeline.start) == other
+            and timeline.former_table_name(other, timeline.start) == other
             and not is_shadow_name(other, copy.table)
             and not any(trigger.may_write_to(other) for trigger in copy.triggers)
             and catalogue.is_readable(other)
@@ -76,7 +81,7 @@ def find_original_tables(
     }
 
 
-def check_no_table_copy_undone(plan: Plan) -> None:
+def check_no_table_copy_undone(plan: UndoPlan) -> None:
     """Raise KingbusError if the undo would delete rows from a copy of a table, such as that of an
     online schema change, while the rows stay in the original table.
 
@@ -97,7 +102,7 @@ def check_no_table_copy_undone(plan: Plan) -> None:
                 raise _make_table_copy_error(table, shape.table)
 
 
-def _separately_filled_tables(mistake: Mistake) -> Iterator[Table]:
+def _separately_filled_tables(mistake: UnwantedTransactions) -> Iterator[Table]:
     """Yield the tables that may be the target of a table copy.
 
     Such a table receives inserts, is the only table of at least one transaction to undo, and is not
@@ -126,19 +131,22 @@ def _count_rows_in_both_tables(
     places = work.logged.places
     if not shape.key or not places.keys() >= set(shape.key):
         return 0
-    own = {it.name.lower(): (it.declared, it.charset) for it in work.shape.columns}
+    own = {it.name.lower(): (it.declared_type, it.charset) for it in work.shape.columns}
     conditions = []
     for column in shape.columns:
         name = column.name.lower()
         if name not in places or column.is_hidden:
             continue
-        theirs, (value,) = f"r.{quoted(name)}", work.stage.qualify_column_names("l", [name])
+        theirs, (value,) = (
+            f"r.{quote_qualified_name(name)}",
+            work.stage.qualify_column_names("l", [name]),
+        )
         if name in shape.key:
             if column.charset != "binary":
                 value = f"CONVERT({value} USING {column.charset}) COLLATE {column.collation}"
             conditions.append(f"{theirs} = {value}")
-        elif own[name] == (column.declared, column.charset) and not column.is_generated:
-            if other and other.stage.moves([name]):
+        elif own[name] == (column.declared_type, column.charset) and not column.is_generated:
+            if other and other.stage.restores_any_column([name]):
                 # Ignore a column that the transactions to undo updated in the other table. If this
                 # table is a copy of that table, the update may not have reached the copy yet.
                 continue
@@ -151,7 +159,7 @@ def _count_rows_in_both_tables(
         ),
         0,
     )
-    for removed, shared in work.read(query):
+    for removed, shared in work.query_in_row_ranges(query):
         count += int(shared)
         if removed and other is None:
             break

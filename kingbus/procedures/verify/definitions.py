@@ -38,7 +38,7 @@ class Column:
     virtual_expression: str = field(default="", compare=False)
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "Column":
+    def from_information_schema_row(cls, row: Mapping[str, Any]) -> "Column":
         """Build a column definition from a row of `information_schema.columns`."""
         kind, declared = (
             row[name].replace("geomcollection", "geometrycollection")
@@ -74,7 +74,7 @@ class Index:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Definition:
+class ComparedTableDefinition:
     """The definition of a table on one server."""
 
     table: Table
@@ -87,7 +87,7 @@ class Definition:
     """Whether the table is system-versioned, and hides its columns `row_start` and `row_end`."""
     is_versioned_by_transaction: bool = False
 
-    def common_indexes(self, other: "Definition") -> list[Index]:
+    def common_indexes(self, other: "ComparedTableDefinition") -> list[Index]:
         """List the indexes that both tables have, each with the order that both can read.
 
         The order can differ although the same statement has created both: MySQL 5.7 ignores DESC.
@@ -99,7 +99,7 @@ class Definition:
             if replace(own, sorted_by=twin.sorted_by) == twin
         ]
 
-    def difference_from(self, other: "Definition") -> str:
+    def difference_from(self, other: "ComparedTableDefinition") -> str:
         """Describe how this table's columns differ from the other table's, or return "" if they
         match.
         """
@@ -122,7 +122,7 @@ class ListedTable:
     """A table in the list of a server's tables. `rows` is the server's estimate."""
 
     rows: int = field(default=0, compare=False)
-    identity: object = None
+    creation_time_and_innodb_id: object = None
     """A value that changes if RENAME TABLE gives the name to another table."""
 
 
@@ -148,7 +148,7 @@ def list_tables(server: Server) -> dict[Table, ListedTable]:
     return found
 
 
-def read_definition(server: Server, table: Table) -> Definition | None:
+def read_definition(server: Server, table: Table) -> ComparedTableDefinition | None:
     """Read a table's definition; None if there is no such table, or it is a view."""
 
     def ask(view: str, columns: str = "*") -> list[dict[str, Any]]:
@@ -174,11 +174,11 @@ def read_definition(server: Server, table: Table) -> Definition | None:
         _parse_show_index_rows(list(parts))
         for _, parts in groupby(keys, lambda row: row["Key_name"])
     )
-    return Definition(
+    return ComparedTableDefinition(
         table=table,
         engine=(found[0]["ENGINE"] or "").upper(),
         kind=found[0]["TABLE_TYPE"],
-        columns=tuple(map(Column.of, rows)),
+        columns=tuple(map(Column.from_information_schema_row, rows)),
         indexes=tuple(filter(None, indexes)),
         has_implicit_period=found[0]["TABLE_TYPE"] == "SYSTEM VERSIONED" and not period,
         is_versioned_by_transaction=any(row["DATA_TYPE"] == "bigint" for row in period),

@@ -19,7 +19,7 @@ _WEIGHT_OF_QUIET_SAMPLE: Final = 8
 _REMEMBERED_VALUES_MAX: Final = 500
 
 _K = TypeVar("_K", bound=Hashable)
-Rows: TypeAlias = Mapping[_K, Sequence[Hashable]]
+ValuesByRowKey: TypeAlias = Mapping[_K, Sequence[Hashable]]
 """The values of each row that a server has returned, by the row's key."""
 
 
@@ -34,22 +34,24 @@ def sample_weight(*, is_quiet: bool) -> int:
 class _ColumnValueHistory:
     """The values that one column of one row has had at the two servers."""
 
-    seen: tuple[set[Hashable], set[Hashable]] = field(default_factory=lambda: (set(), set()))
-    last: tuple[Hashable, Hashable] | None = None
+    values_seen_per_server: tuple[set[Hashable], set[Hashable]] = field(
+        default_factory=lambda: (set(), set())
+    )
+    last_sampled_values: tuple[Hashable, Hashable] | None = None
     mismatches: int = 0
     """The weighted number of reads in which the two servers had different values at the same GTID
     position.
     """
 
     def remember(self, values: tuple[Hashable, Hashable]) -> None:
-        for seen, value in zip(self.seen, values, strict=True):
+        for seen, value in zip(self.values_seen_per_server, values, strict=True):
             if len(seen) >= _REMEMBERED_VALUES_MAX:
                 seen.pop()
             seen.add(value)
 
     @property
     def has_shown_equal_values(self) -> bool:
-        return not self.seen[0].isdisjoint(self.seen[1])
+        return not self.values_seen_per_server[0].isdisjoint(self.values_seen_per_server[1])
 
     @property
     def differs_despite_lag(self) -> bool:
@@ -60,13 +62,13 @@ class _ColumnValueHistory:
         same GTID position. The second case covers the checksum of a group with one wrong row and
         other busy rows.
         """
-        is_constant = min(map(len, self.seen)) == 1
+        is_constant = min(map(len, self.values_seen_per_server)) == 1
         return not self.has_shown_equal_values and (
             is_constant or self.mismatches >= SAMPLES_TO_PROVE_DIFFERENCE
         )
 
 
-class Evidence(Generic[_K]):
+class RowDifferenceEvidence(Generic[_K]):
     """Collects repeated reads of rows that looked different, and decides whether they really
     differ.
 
@@ -89,7 +91,7 @@ class Evidence(Generic[_K]):
         row.
         """
 
-    def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
+    def add_sample(self, rows: Sequence[ValuesByRowKey[_K]], *, is_quiet: bool) -> None:
         """Add one read of the undecided rows from both compared servers, taken after both had
         caught up with the source, and decide any row that is now proven equal or different.
         `is_quiet` means that the source committed nothing during the read.
@@ -99,17 +101,17 @@ class Evidence(Generic[_K]):
         for key, cells in list(self.undecided.items()):
             for at, cell in list(cells.items()):
                 values = _values_at_both_servers(rows, key, at)
-                if is_quiet or values == cell.last:
+                if is_quiet or values == cell.last_sampled_values:
                     if values[0] == values[1]:
                         del cells[at]
                     else:
                         cell.mismatches += sample_weight(is_quiet=is_quiet)
-                cell.last = values
+                cell.last_sampled_values = values
             wrong = [at for at, cell in cells.items() if cell.differs_despite_lag]
             if not cells or (wrong and self._weight >= SAMPLES_TO_PROVE_DIFFERENCE):
                 self._record_row_verdict(rows, key, wrong)
 
-    def add_unsynchronized_read(self, rows: Sequence[Rows[_K]]) -> None:
+    def add_unsynchronized_read(self, rows: Sequence[ValuesByRowKey[_K]]) -> None:
         """Add one read of the undecided rows from both compared servers, taken without waiting for
         replication. With row-based logging, such a read can prove a column equal, but it never
         proves a difference.
@@ -120,7 +122,7 @@ class Evidence(Generic[_K]):
                 if self._logs_rows and cell.has_shown_equal_values:
                     del cells[at]
 
-    def add_locked_read(self, rows: Sequence[Rows[_K]], key: _K) -> None:
+    def add_locked_read(self, rows: Sequence[ValuesByRowKey[_K]], key: _K) -> None:
         """Decide whether a row differs, from a read during which the row was locked at the
         source.
         """
@@ -129,7 +131,9 @@ class Evidence(Generic[_K]):
             rows, key, [at for at, (own, other) in pairs.items() if own != other]
         )
 
-    def _record_row_verdict(self, rows: Sequence[Rows[_K]], key: _K, wrong: list[int]) -> None:
+    def _record_row_verdict(
+        self, rows: Sequence[ValuesByRowKey[_K]], key: _K, wrong: list[int]
+    ) -> None:
         del self.undecided[key]
         if wrong:
             self.different[key] = wrong
@@ -138,7 +142,7 @@ class Evidence(Generic[_K]):
 
 
 def _values_at_both_servers(
-    rows: Sequence[Rows[_K]], key: _K, at: int
+    rows: Sequence[ValuesByRowKey[_K]], key: _K, at: int
 ) -> tuple[Hashable, Hashable]:
     own, other = (each[key][at] if key in each else None for each in rows)
     return own, other

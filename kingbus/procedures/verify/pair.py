@@ -9,9 +9,9 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias, TypeVar
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
-from kingbus.procedures.progress import Update
+from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.servers.errors import ServerError
 from kingbus.servers.locks import is_applier_waiting_for_lock
 from kingbus.servers.server import Server
@@ -69,7 +69,9 @@ class ServerPair:
     `source` may be one of the two, or a third server. It is None if the source is down.
     """
 
-    def __init__(self, servers: Sequence[Server], source: Server | None, bar: Update) -> None:
+    def __init__(
+        self, servers: Sequence[Server], source: Server | None, bar: ProgressBarUpdate
+    ) -> None:
         self._bar = bar
         self._caught_up_at = 0.0
         self.run_seconds = 0.0
@@ -83,11 +85,11 @@ class ServerPair:
         self.packet_bytes = min(
             int(_read_global_variable(each, "max_allowed_packet")) for each in servers
         )
-        self.sees_sessions = all(each.grants().allow("PROCESS") for each in servers)
+        self.sees_sessions = all(each.grants().has_privilege("PROCESS") for each in servers)
         self.lag_seconds = 0.0
         """The number of seconds that the two servers last needed to catch up with the source."""
         self._ids = [int(each.rows("SELECT CONNECTION_ID()")[0][0]) for each in servers]
-        self._watchers = [each.twin() for each in servers]
+        self._watchers = [each.create_second_connection() for each in servers]
         self._threads = ThreadPoolExecutor(len(servers))
         for server in servers:
             server.ask(_SESSION_SETTINGS_SQL)
@@ -130,7 +132,7 @@ class ServerPair:
         self.run_seconds = time.monotonic() - begun
         return [each.result() for each in reads]
 
-    def sample(
+    def read_after_catch_up(
         self, read: Callable[[], _T], meanwhile: Callable[[], None] | None = None
     ) -> tuple[_T, bool]:
         """Wait until both compared servers have applied all of the source's transactions, and then
@@ -142,14 +144,14 @@ class ServerPair:
         return found, self._read_source_gtids() == position
 
     def read_with_occasional_catch_up(self, read: Callable[[], _T]) -> tuple[_T, bool]:
-        """Read both servers like `sample`, but wait for a lagging replica only about once a second,
-        which is faster.
+        """Read both servers like `read_after_catch_up`, but wait for a lagging replica only about
+        once a second, which is faster.
 
         The result can prove that rows are equal, but not that they differ.
         """
         is_due = time.monotonic() > self._caught_up_at + _CATCH_UP_INTERVAL_SECONDS
         if is_due or not self.logs_rows or self.lag_seconds < _SHORT_LAG_SECONDS:
-            return self.sample(read)
+            return self.read_after_catch_up(read)
         return read(), False
 
     def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
@@ -158,7 +160,9 @@ class ServerPair:
         for server in self.servers:
             advanced_at = checked_at = time.monotonic()
             before = None
-            while not self._contains_gtid_position(applied := self._applied(server), position):
+            while not self._contains_gtid_position(
+                applied := self._read_applied_gtids(server), position
+            ):
                 now = time.monotonic()
                 if applied != before:
                     advanced_at, before = now, applied
@@ -184,18 +188,19 @@ class ServerPair:
         """
         if self.source is None or self.lag_seconds > ROW_LOCK_SECONDS_MAX / 2:
             return None
-        holder, begun = self.source.twin(), time.monotonic()
+        holder, begun = self.source.create_second_connection(), time.monotonic()
         timer = threading.Timer(ROW_LOCK_SECONDS_MAX, holder.interrupt)
         try:
             try:
-                holder.perform([_LOCKING_SESSION_SQL, *locking[:-1]])
+                holder.execute_statements([_LOCKING_SESSION_SQL, *locking[:-1]])
                 held = holder.rows(locking[-1])
             except ServerError:
                 return None
             timer.start()
             position = self._read_source_gtids()
             while not all(
-                self._contains_gtid_position(self._applied(it), position) for it in self.servers
+                self._contains_gtid_position(self._read_applied_gtids(it), position)
+                for it in self.servers
             ):
                 if not timer.is_alive():
                     return None
@@ -236,14 +241,16 @@ class ServerPair:
         servers can show now.
         """
         if self.source is None:
-            return self._applied(self.servers[0]).union(self._applied(self.servers[1]))
+            return self._read_applied_gtids(self.servers[0]).union(
+                self._read_applied_gtids(self.servers[1])
+            )
         if self.is_mariadb:
-            return self._applied(self.source)
+            return self._read_applied_gtids(self.source)
         # MySQL shows a transaction's rows a moment before it moves the GTID from owned to executed.
         owned = GtidSet.parse(re.sub(r"#\d+", "", _read_global_variable(self.source, "gtid_owned")))
-        return owned.union(self._applied(self.source))
+        return owned.union(self._read_applied_gtids(self.source))
 
-    def _applied(self, server: Server) -> GtidSet:
+    def _read_applied_gtids(self, server: Server) -> GtidSet:
         of_mariadb = "gtid_binlog_pos" if server is self.source else "gtid_slave_pos"
         return GtidSet.parse(
             _read_global_variable(server, of_mariadb if self.is_mariadb else "gtid_executed")
@@ -251,7 +258,9 @@ class ServerPair:
 
     def _contains_gtid_position(self, applied: GtidSet, position: GtidSet) -> bool:
         if self.is_mariadb:
-            return Position.of(applied).covers(Position.of(position))
+            return MariadbGtidPosition.from_gtid_set(applied).covers(
+                MariadbGtidPosition.from_gtid_set(position)
+            )
         return applied.contains(position)
 
 

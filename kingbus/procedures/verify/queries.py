@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from kingbus.procedures.verify.definitions import Column, Definition, Index
+from kingbus.procedures.verify.definitions import Column, ComparedTableDefinition, Index
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
@@ -56,7 +56,12 @@ class ChecksumQueryBuilder:
 
     TABLE: Final = "\0"
 
-    def __init__(self, own: Definition, other: Definition, dialects: Sequence[Dialect]) -> None:
+    def __init__(
+        self,
+        own: ComparedTableDefinition,
+        other: ComparedTableDefinition,
+        dialects: Sequence[Dialect],
+    ) -> None:
         named = {column.name: column for column in own.columns}
         is_mariadb, (older, newer) = dialects[0].is_mariadb, sorted(it.version for it in dialects)
         json = _MYSQL_57_JSON_TYPE if older < (8,) and older != newer else "json"
@@ -111,10 +116,11 @@ class ChecksumQueryBuilder:
         return (
             f"SELECT {_select_key_values_sql(self.order)} FROM "  # noqa: S608
             f"(SELECT {names} FROM {self._by_order}"
-            f" WHERE {self.between(after, None)} ORDER BY {names} LIMIT {rows - 1}, 1) AS last_row"
+            f" WHERE {self.key_range_where_sql(after, None)} ORDER "
+            f"BY {names} LIMIT {rows - 1}, 1) AS last_row"
         )
 
-    def between(self, after: Key | None, last: Key | None) -> str:
+    def key_range_where_sql(self, after: Key | None, last: Key | None) -> str:
         """Build the WHERE condition for the rows whose key is greater than `after` and at most
         `last`. A limit of None is left out.
 
@@ -127,7 +133,7 @@ class ChecksumQueryBuilder:
             or "TRUE"
         )
 
-    def totals(self, chunk: str) -> str:
+    def chunk_checksum_query(self, chunk: str) -> str:
         """Build a query for a chunk's row count and the sum of its row hashes, which counts
         duplicates too.
 
@@ -174,7 +180,7 @@ class ChecksumQueryBuilder:
             f"SELECT {_select_key_values_sql(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
         )
 
-    def describe(self, key: Key) -> str:
+    def format_key_as_condition(self, key: Key) -> str:
         """Write a row's key as a condition that an operator can read and paste."""
         return " AND ".join(
             f"{column.name} = {_format_key_value(column, value or '')}"

@@ -8,8 +8,8 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.member import Member
-from kingbus.procedures.progress import Update
+from kingbus.procedures.member import ClusterConnection
+from kingbus.procedures.progress import ProgressBarUpdate
 from kingbus.procedures.semi_sync import get_source_address
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.procedures.shared.sightings import build_server_observation, send_server_observation
@@ -22,13 +22,13 @@ from kingbus.procedures.verify.tables import (
     MISSING,
     NOT_COMPARED,
     TableComparison,
-    Verdict,
+    TableComparisonResult,
 )
 from kingbus.servers.errors import ServerError, ServerLostError
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import SEE_REPLICATION, PrivilegeNeed, PrivilegeNeeds
-from kingbus.servers.server import Account, Server
+from kingbus.servers.server import OperatorAccount, Server
 from kingbus.state.suspects import COMPARISON_REASON_PREFIX
 from kingbus.statements.statement import Table
 from kingbus.texts import escape_and_truncate
@@ -51,26 +51,26 @@ _FINDING_TEXTS_BY_VERDICT: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyOptions:
-    """The options of `kingbus instance verify`. Without `against`, the reference server is the
-    source.
+    """The options of `kingbus instance verify`. Without `reference_address`, the reference server
+    is the source.
     """
 
     address: str
-    account: Account
+    account: OperatorAccount
     channel: str = ""
-    against: str = ""
+    reference_address: str = ""
     tables: str = ""
 
 
 @dataclass(slots=True)
-class Report:
+class VerifyReport:
     """The result of `kingbus instance verify`. `recorded` is a sentence that says whether the relay
     cluster has stored the result.
     """
 
     address: str
     against: str
-    tables: list[Verdict] = field(default_factory=list)
+    tables: list[TableComparisonResult] = field(default_factory=list)
     error: str = ""
     """The reason why the run could not finish, or an empty string if it finished."""
     recorded: str = ""
@@ -85,18 +85,24 @@ class Verification:
     begin.
     """
 
-    def __init__(self, member: Member, options: VerifyOptions, bar: Update) -> None:
+    def __init__(
+        self, member: ClusterConnection, options: VerifyOptions, bar: ProgressBarUpdate
+    ) -> None:
         self._member = member
         self._options = options
         self._bar = bar
-        self._verdicts: dict[Table, Verdict] = {}
+        self._verdicts: dict[Table, TableComparisonResult] = {}
         self._source_address = self._fetch_source_address()
-        self._report = Report(options.address, options.against or self._source_address)
+        self._report = VerifyReport(
+            options.address, options.reference_address or self._source_address
+        )
 
-    def run(self) -> Report:
+    def run(self) -> VerifyReport:
         with ExitStack() as stack:
             servers = [
-                stack.enter_context(closing(self._options.account.at(address, seconds=30.0)))
+                stack.enter_context(
+                    closing(self._options.account.create_server_connection(address, seconds=30.0))
+                )
                 for address in (self._report.address, self._report.against)
             ]
             facts = [look(server, is_brief=True) for server in servers]
@@ -109,7 +115,7 @@ class Verification:
                 # Wait for replication once more, because the replica's applier may have stopped at
                 # a row that looked equal.
                 pair.catch_up()
-                if [it.started() for it in servers] != [it.started for it in facts]:
+                if [it.query_start_time() for it in servers] != [it.started for it in facts]:
                     self._report.error = "a server was restarted during the comparison"
             except (ServerError, LagError) as error:
                 self._report.error = str(error)
@@ -123,10 +129,16 @@ class Verification:
             self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         )
 
-    def _check_servers_comparable(self, servers: list[Server], facts: list[Facts]) -> None:
+    def _check_servers_comparable(
+        self, servers: list[Server], facts: list[DatabaseServerFacts]
+    ) -> None:
         own, other = facts
         if own.uuid == other.uuid:
-            what = f"the same server as {other.address}" if self._options.against else "the source"
+            what = (
+                f"the same server as {other.address}"
+                if self._options.reference_address
+                else "the source"
+            )
             hint = "name a replica; to list them: kingbus instance list"
             raise KingbusError(
                 f"{own.address} is {what}, so there is nothing to compare its data with", hint=hint
@@ -134,21 +146,23 @@ class Verification:
         if own.dialect.flavor != other.dialect.flavor:
             raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
         for server in servers:
-            server.require(REQUIRED_VERIFY_PRIVILEGES)
+            server.require_privileges(REQUIRED_VERIFY_PRIVILEGES)
             if server.variables(["gtid_mode"]).get("gtid_mode", "ON") != "ON":
                 hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
                 raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
 
     def _connect_to_source(
-        self, stack: ExitStack, servers: list[Server], facts: list[Facts]
+        self, stack: ExitStack, servers: list[Server], facts: list[DatabaseServerFacts]
     ) -> Server | None:
         """Find or open the connection to the source, or return None if the source is down.
 
         Two replicas can be compared without the source.
         """
-        if not self._options.against:
+        if not self._options.reference_address:
             return servers[1]
-        source = stack.enter_context(closing(self._options.account.at(self._source_address)))
+        source = stack.enter_context(
+            closing(self._options.account.create_server_connection(self._source_address))
+        )
         try:
             identity = look(source, is_brief=True).uuid
         except ServerLostError:
@@ -190,7 +204,7 @@ class Verification:
         for _ in range(_TABLE_LISTING_PASSES_MAX):
             due = {
                 table: (names, listing)
-                for table, (names, listing) in self._tables(pair).items()
+                for table, (names, listing) in self._list_tables_to_compare(pair).items()
                 if table not in verdicts
                 or (verdicts[table].verdict == EQUAL and compared[table] != listing)
             }
@@ -199,7 +213,7 @@ class Verification:
             total += sum(listing.rows for _, listing in due.values())
             self._bar(total=total)
             verdicts |= {
-                it: Verdict(
+                it: TableComparisonResult(
                     str(it), NOT_COMPARED, "the run ended early, before this table was compared"
                 )
                 for it in due
@@ -212,7 +226,9 @@ class Verification:
                 else:
                     verdicts[table], compared[table] = verdict, listing
 
-    def _tables(self, pair: ServerPair) -> dict[Table, tuple[list[Table], ListedTable]]:
+    def _list_tables_to_compare(
+        self, pair: ServerPair
+    ) -> dict[Table, tuple[list[Table], ListedTable]]:
         """List the chosen tables of both servers, each with its name at either server."""
         folds = [bool(it.rows("SELECT @@lower_case_table_names")[0][0]) for it in pair.servers]
         own, other = map(list_tables, pair.servers)
@@ -225,7 +241,7 @@ class Verification:
         found |= {table: ([table, table], ListedTable()) for table in own}
         if self._options.tables:
             patterns = TablePatterns.parse(self._options.tables, ignore_case=any(folds))
-            unmatched = patterns.unmatched((it.schema, it.name) for it in found)
+            unmatched = patterns.inclusions_without_match((it.schema, it.name) for it in found)
             if unmatched and not self._verdicts:
                 raise KingbusError(
                     f"--tables: no table matches {escape_and_truncate(', '.join(unmatched), 300)}"
@@ -246,11 +262,15 @@ class Verification:
         except AdminApiError as error:
             self._report.error = f"the relay does not say whether the source is the same: {error}"
         self._report.tables = [
-            each if each.verdict == EQUAL else Verdict(each.table, NOT_COMPARED, self._report.error)
+            each
+            if each.verdict == EQUAL
+            else TableComparisonResult(each.table, NOT_COMPARED, self._report.error)
             for each in self._report.tables
         ]
 
-    def _record_result_in_cluster(self, facts: list[Facts], suspect_number: int) -> str:
+    def _record_result_in_cluster(
+        self, facts: list[DatabaseServerFacts], suspect_number: int
+    ) -> str:
         report = self._report
         findings = (
             _FINDING_TEXTS_BY_VERDICT[each.verdict].format(escape_and_truncate(each.table, 140))

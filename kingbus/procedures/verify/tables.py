@@ -9,9 +9,13 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.progress import Update
-from kingbus.procedures.verify.definitions import Definition, read_definition
-from kingbus.procedures.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, Evidence, sample_weight
+from kingbus.procedures.progress import ProgressBarUpdate
+from kingbus.procedures.verify.definitions import ComparedTableDefinition, read_definition
+from kingbus.procedures.verify.evidence import (
+    SAMPLES_TO_PROVE_DIFFERENCE,
+    RowDifferenceEvidence,
+    sample_weight,
+)
 from kingbus.procedures.verify.pair import QueryResultRows, ServerPair
 from kingbus.procedures.verify.queries import (
     ENCODED_COLUMN_BYTES_MAX,
@@ -58,7 +62,7 @@ _RowValuesByKey = dict[Key, tuple[Any, ...]]
 
 
 @dataclass(slots=True)
-class Verdict:
+class TableComparisonResult:
     """The result for one table. `keys` describes the first rows that were found to differ."""
 
     table: str
@@ -77,18 +81,18 @@ class _UndecidedError(KingbusError):
 class TableComparison:
     """The comparison of one table, whose name at each server is in `names`."""
 
-    def __init__(self, pair: ServerPair, names: Sequence[Table], bar: Update) -> None:
+    def __init__(self, pair: ServerPair, names: Sequence[Table], bar: ProgressBarUpdate) -> None:
         self._pair = pair
         self._names = names
         self._bar = bar
-        self._verdict = Verdict(str(names[1]), EQUAL)
+        self._verdict = TableComparisonResult(str(names[1]), EQUAL)
         self._after: Key | None = None
         self._order: object = None
         self._chunk_rows = _FIRST_CHUNK_ROWS
         self._failures = 0
         self._engines: set[str] = set()
 
-    def run(self) -> Verdict | None:
+    def run(self) -> TableComparisonResult | None:
         """Compare the table; None if it has been dropped. Raises ServerLostError and LagError."""
         while True:
             try:
@@ -96,10 +100,10 @@ class TableComparison:
             except ServerRefusedError as error:
                 reason = self._describe_query_error(error)
             except _UndecidedError as error:
-                return Verdict(self._verdict.table, NOT_COMPARED, str(error))
+                return TableComparisonResult(self._verdict.table, NOT_COMPARED, str(error))
             self._failures += 1
             if self._failures >= _CHUNK_ATTEMPTS_MAX:
-                return Verdict(self._verdict.table, NOT_COMPARED, reason)
+                return TableComparisonResult(self._verdict.table, NOT_COMPARED, reason)
             self._chunk_rows = max(1, self._chunk_rows // 4)
             time.sleep(0.1 * self._failures)
 
@@ -116,12 +120,16 @@ class TableComparison:
             "see whether that blocks other sessions"
         )
 
-    def _attempt_comparison(self) -> Verdict | None:
+    def _attempt_comparison(self) -> TableComparisonResult | None:
         verdict, (own, other) = self._verdict, self._read_stable_definitions()
         if own is None or other is None:
-            return Verdict(verdict.table, EXTRA if own else MISSING) if own or other else None
+            return (
+                TableComparisonResult(verdict.table, EXTRA if own else MISSING)
+                if own or other
+                else None
+            )
         if difference := own.difference_from(other):
-            return Verdict(verdict.table, DIFFERENT, difference)
+            return TableComparisonResult(verdict.table, DIFFERENT, difference)
         self._engines = {own.engine, other.engine}
         if remote := self._engines & _REMOTE_ENGINES:
             raise _UndecidedError(
@@ -154,18 +162,20 @@ class TableComparison:
             if verdict.keys
             else "rows differ, and the table has no unique key to identify them"
         )
-        return Verdict(verdict.table, DIFFERENT, reason, verdict.rows, verdict.keys)
+        return TableComparisonResult(verdict.table, DIFFERENT, reason, verdict.rows, verdict.keys)
 
-    def _read_definitions(self) -> list[Definition | None]:
+    def _read_definitions(self) -> list[ComparedTableDefinition | None]:
         return list(map(read_definition, self._pair.servers, self._names))
 
-    def _read_stable_definitions(self) -> list[Definition | None]:
+    def _read_stable_definitions(self) -> list[ComparedTableDefinition | None]:
         """Read both table definitions until they agree, or differ for longer than replication lag
         explains.
         """
         last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
         while True:
-            sample = self._pair.sample if last else self._pair.read_with_occasional_catch_up
+            sample = (
+                self._pair.read_after_catch_up if last else self._pair.read_with_occasional_catch_up
+            )
             found, is_quiet = sample(self._read_definitions)
             own, other = found
             total = (total if found == last else 0) + sample_weight(is_quiet=is_quiet)
@@ -188,8 +198,10 @@ class TableComparison:
                 ends = self._query_for_each_server(queries.chunk_end(self._after, self._chunk_rows))
                 found = self._pair.run(["", ends[1]])[1]
                 last = found[0] if found and found[0] != self._after else None
-            chunk = queries.between(self._after, last)
-            read = partial(self._pair.run, self._query_for_each_server(queries.totals(chunk)))
+            chunk = queries.key_range_where_sql(self._after, last)
+            read = partial(
+                self._pair.run, self._query_for_each_server(queries.chunk_checksum_query(chunk))
+            )
             totals, is_quiet = self._pair.read_with_occasional_catch_up(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
                 raise _UndecidedError(
@@ -197,10 +209,10 @@ class TableComparison:
                 )
             seconds = max(self._pair.run_seconds, goal / 4)
             # Require a second matching read if the source is busy and logs statements, because a
-            # wrong value may then match once by chance; see `Evidence`.
+            # wrong value may then match once by chance; see `RowDifferenceEvidence`.
             needs_second = not (is_quiet or self._pair.logs_rows)
             is_equal = totals[0] == totals[1] and (
-                not needs_second or self._pair.sample(read)[0] == totals
+                not needs_second or self._pair.read_after_catch_up(read)[0] == totals
             )
             if not (is_equal or self._compare_buckets(queries, chunk)):
                 return False
@@ -217,11 +229,15 @@ class TableComparison:
         """
         if not queries.key:
             return self._compare_without_key(queries, chunk)
-        buckets = _find_differing_rows(self._settled(queries.bucket_checksums_query(chunk)), 1)
+        buckets = _find_differing_rows(
+            self._query_both_until_conclusive(queries.bucket_checksums_query(chunk)), 1
+        )
         largest = max((totals[0] for totals in buckets.values()), default=1)
         for batch in _split_into_batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
             rows = queries.restrict_to_buckets_sql(chunk, batch)
-            listed = self._settled(queries.row_hashes_query(rows, _LISTED_ROWS_MAX))
+            listed = self._query_both_until_conclusive(
+                queries.row_hashes_query(rows, _LISTED_ROWS_MAX)
+            )
             keys = sorted(_find_differing_rows(listed, len(queries.key)), key=_natural_sort_key)
             for some in _split_into_batches(
                 keys, max(1, min(200, _COLUMN_HASHES_PER_QUERY // len(queries.columns)))
@@ -234,7 +250,7 @@ class TableComparison:
                 )
         return True
 
-    def _settled(self, query: str) -> list[QueryResultRows]:
+    def _query_both_until_conclusive(self, query: str) -> list[QueryResultRows]:
         """Run a checksum query on both compared servers after they have caught up, and return all
         results.
 
@@ -242,15 +258,19 @@ class TableComparison:
         because a wrong value could match once by chance.
         """
         read = partial(self._pair.run, self._query_for_each_server(query))
-        first, is_quiet = self._pair.sample(read)
-        return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
+        first, is_quiet = self._pair.read_after_catch_up(read)
+        return (
+            first
+            if is_quiet or self._pair.logs_rows
+            else first + self._pair.read_after_catch_up(read)[0]
+        )
 
     def _compare_rows(self, queries: ChecksumQueryBuilder, keys: Sequence[Key]) -> bool:
         """Read the rows with these `keys` repeatedly on both servers, to tell real differences from
         replication lag. Return True if all rows are equal. Otherwise add the first differing rows
         to the table's result.
         """
-        evidence = Evidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
+        evidence = RowDifferenceEvidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
 
         def keyed(results: list[QueryResultRows]) -> list[_RowValuesByKey]:
             return [_index_rows_by_key(result, len(queries.key)) for result in results]
@@ -272,7 +292,9 @@ class TableComparison:
         for key in sorted(evidence.different, key=_natural_sort_key)[:KEYS_SHOWN_MAX]:
             names = ", ".join(queries.columns[at].name for at in evidence.different[key])
             how = {0: "is missing", 1: "is extra"}.get(evidence.absent_at.get(key, -1))
-            self._verdict.keys.append(f"{queries.describe(key)} {how or f'differs in {names}'}")
+            self._verdict.keys.append(
+                f"{queries.format_key_as_condition(key)} {how or f'differs in {names}'}"
+            )
         return not evidence.different
 
     def _compare_without_key(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
@@ -305,7 +327,7 @@ class TableComparison:
         while time.monotonic() < deadline:
             latest, has_lost_rows = {}, False
             buckets: list[Any] = [(number,) for number in range(HASH_BUCKET_COUNT)]
-            evidence = Evidence(buckets, 1, logs_rows=self._pair.logs_rows)
+            evidence = RowDifferenceEvidence(buckets, 1, logs_rows=self._pair.logs_rows)
             self._collect_evidence(evidence, read, lambda: None, glimpses=False)
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
@@ -320,7 +342,7 @@ class TableComparison:
 
     def _collect_evidence(
         self,
-        evidence: Evidence[Key],
+        evidence: RowDifferenceEvidence[Key],
         read: Callable[[], list[_RowValuesByKey]],
         prove: Callable[[], None],
         *,
@@ -338,7 +360,9 @@ class TableComparison:
 
         samples, fruitless, left, advanced_at = 0, 0, len(evidence.undecided), time.monotonic()
         while evidence.undecided and not evidence.different:
-            rows, is_quiet = self._pair.sample(read, glimpse if glimpses and samples else None)
+            rows, is_quiet = self._pair.read_after_catch_up(
+                read, glimpse if glimpses and samples else None
+            )
             if not (is_quiet and self._pair.has_unconfirmed_commit()):
                 evidence.add_sample(rows, is_quiet=is_quiet)
             samples, fruitless = samples + 1, fruitless + 1

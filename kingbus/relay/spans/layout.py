@@ -13,7 +13,7 @@ import numpy as np
 import zstandard
 from google.protobuf.message import DecodeError
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, EventBatch
 from kingbus.pb.record_pb2 import SpanLayout
@@ -30,7 +30,7 @@ _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Layout:
+class SpanPacketLayout:
     """Describes where the MySQL packets of a span (a group of small Raft log entries that is read
     at once) lie on disk.
 
@@ -39,11 +39,13 @@ class Layout:
     """
 
     meta: EventBatch
-    entries: Numbers
+    entries: Int64Array
     crc: int
 
     @classmethod
-    def of(cls, entries: Sequence[Entry], places: Sequence[int]) -> tuple[Self, bytes]:
+    def from_log_entries(
+        cls, entries: Sequence[Entry], places: Sequence[int]
+    ) -> tuple[Self, bytes]:
         """Merge consecutive small Raft log entries, and return their layout and their concatenated
         MySQL packets.
 
@@ -68,47 +70,47 @@ class Layout:
         meta = _merge_batch_metadata(metas, lengths)
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
-    def concatenate_layout(self, other: Self, packets: bytes) -> "Layout":
+    def concatenate_layout(self, other: Self, packets: bytes) -> "SpanPacketLayout":
         """Return the layout of these Raft log entries followed by the entries of `other`, whose
         MySQL packets are `packets`.
         """
-        return Layout(
+        return SpanPacketLayout(
             meta=_merge_batch_metadata(
-                [self.meta, other.meta], [int(self.lengths.sum()), len(packets)]
+                [self.meta, other.meta], [int(self.packet_bytes_per_entry.sum()), len(packets)]
             ),
             entries=np.concatenate((self.entries, other.entries), axis=1),
             crc=crc32(packets, self.crc),
         )
 
     @property
-    def indexes(self) -> Numbers:
-        return self._column(_INDEX)
+    def entry_indexes(self) -> Int64Array:
+        return self._get_column(_INDEX)
 
     @property
-    def lengths(self) -> Numbers:
+    def packet_bytes_per_entry(self) -> Int64Array:
         """The total size in bytes of the MySQL packets in each of the merged Raft log entries."""
-        return self._column(_LENGTH)
+        return self._get_column(_LENGTH)
 
     @property
-    def places(self) -> Numbers:
-        return self._column(_PLACE)
+    def entry_end_offsets(self) -> Int64Array:
+        return self._get_column(_PLACE)
 
-    def _column(self, number: int) -> Numbers:
+    def _get_column(self, number: int) -> Int64Array:
         return np.asarray(self.entries[number])
 
-    def batch(self, packets: bytes) -> ServedBatch:
+    def build_merged_batch(self, packets: bytes) -> ServedBatch:
         """Build one batch of binlog events from the concatenated packets of the merged Raft log
         entries.
 
         Each transaction keeps the time at which its entry was received.
         """
-        return ServedBatch.joined(self.meta, packets, self._build_receive_times)
+        return ServedBatch.from_merged_entries(self.meta, packets, self._build_receive_times)
 
     def _build_receive_times(self) -> TransactionReceiveTimes:
-        counts = self._column(_TRANSACTIONS)
+        counts = self._get_column(_TRANSACTIONS)
         return TransactionReceiveTimes(
-            received=self._column(_RECEIVED).repeat(counts),
-            caught_up=self._column(_CAUGHT_UP).repeat(counts),
+            received=self._get_column(_RECEIVED).repeat(counts),
+            caught_up=self._get_column(_CAUGHT_UP).repeat(counts),
         )
 
     def encode(self) -> bytes:
@@ -190,11 +192,11 @@ def _rebase_offsets(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
     return bytes((_decode_uint32_array(b"".join(parts)) + before.repeat(counts)).astype("<u4").data)
 
 
-def _decode_uint32_array(encoded: bytes) -> Numbers:
+def _decode_uint32_array(encoded: bytes) -> Int64Array:
     return np.frombuffer(encoded, "<u4").astype(np.int64)
 
 
-def _delta_encode(numbers: Numbers, form: str) -> bytes:
+def _delta_encode(numbers: Int64Array, form: str) -> bytes:
     return np.diff(numbers, prepend=0).astype(form).tobytes()
 
 

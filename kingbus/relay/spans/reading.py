@@ -12,26 +12,26 @@ from typing import Final, Protocol
 
 import numpy as np
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.crc import crc32
 from kingbus.pb.record_pb2 import BatchRow, Span
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row
-from kingbus.relay.spans.layout import Layout
+from kingbus.relay.served_rows import IndexedBatchMetadata
+from kingbus.relay.spans.layout import SpanPacketLayout
 from kingbus.relay.spans.runs import SPAN_BYTES, IndexedRow
 
 SPAN_SUMMARIES_PER_READ: Final = 128
-READ_THROUGH_GAP_ENTRIES: Final = 8
+FOREIGN_ENTRIES_PER_GAP_MAX: Final = 8
 """When a replication channel's Raft log entries are interleaved with entries of other channels, one
 disk read passes over up to this many unwanted entries, because that costs less than starting a
 second read.
 """
 
 
-class SpanRows(Protocol):
+class SpanMetadataStore(Protocol):
     """The database methods that read the metadata of single Raft log entries and the summaries of
     merged groups of entries (spans).
     """
@@ -44,13 +44,15 @@ class SpanRows(Protocol):
     def span_layout(self, channel: int, last_index: int) -> bytes | None: ...
 
 
-class SpanEntries(Protocol):
+class SpanEntryReader(Protocol):
     """The Raft log's methods that are needed to read a group of small entries (a span) at once."""
 
     def read_with_offsets(
         self, lo: int, hi: int, max_bytes: int
     ) -> tuple[list[Entry], list[int]]: ...
-    def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None: ...
+    def read_tails(
+        self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
+    ) -> bytes | None: ...
     def open_note(self, stored: bytes) -> bytes | None: ...
 
 
@@ -59,13 +61,13 @@ class SpanReader:
     This class is thread-safe.
     """
 
-    def __init__(self, database: SpanRows, log: SpanEntries) -> None:
+    def __init__(self, database: SpanMetadataStore, log: SpanEntryReader) -> None:
         self._database = database
         self._log = log
 
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
-    ) -> tuple[list[IndexedRow], list[Row]]:
+    ) -> tuple[list[IndexedRow], list[IndexedBatchMetadata]]:
         """Return the metadata of the Raft log entries after `after_index` as two lists.
 
         The first list has the single entries up to the next span (a merged group with a stored
@@ -90,7 +92,9 @@ class SpanReader:
             noted.append(self._build_span_row(note))
         return stored, noted
 
-    def around(self, channel: int, index: int, *, before: int) -> Row | None:
+    def find_span_containing(
+        self, channel: int, index: int, *, before: int
+    ) -> IndexedBatchMetadata | None:
         """Return the metadata of the span (group of merged Raft log entries) that contains entry
         `index`.
 
@@ -99,46 +103,48 @@ class SpanReader:
         note = self._database.last_span(channel, index) if index < before else None
         return self._build_span_row(note) if note and index <= note.last_index < before else None
 
-    def _build_span_row(self, note: Span) -> Row:
-        return Row(
+    def _build_span_row(self, note: Span) -> IndexedBatchMetadata:
+        return IndexedBatchMetadata(
             note.last_index,
             note.row,
-            joined_from=note.first_index if note.first_index < note.last_index else 0,
-            is_whole=note.is_whole,
+            merged_from_index=note.first_index if note.first_index < note.last_index else 0,
+            has_only_whole_transactions=note.is_whole,
             contents=partial(self._decode_contents_summary, note.contents),
         )
 
-    def _decode_contents_summary(self, stored: bytes) -> Contents | None:
+    def _decode_contents_summary(self, stored: bytes) -> BinlogContentSummary | None:
         opened = self._log.open_note(stored) if stored else None
-        return None if opened is None else Contents.decode(opened)
+        return None if opened is None else BinlogContentSummary.decode(opened)
 
-    def batch(self, channel: int, row: Row) -> ServedBatch:
+    def read_span_batch(self, channel: int, row: IndexedBatchMetadata) -> ServedBatch:
         """Read the merged Raft log entries that `row` describes, as one batch of binlog events.
         Raises CompactedError or StorageErrors.
         """
         indexes = row.entries
         if not indexes:
             stored = self._database.span_layout(channel, row.index)
-            layout = None if stored is None else Layout.decode(stored)
-            if layout is not None and layout.indexes[0] == row.joined_from:
-                packets = self._log.read_tails(layout.indexes, layout.lengths, layout.places)
+            layout = None if stored is None else SpanPacketLayout.decode(stored)
+            if layout is not None and layout.entry_indexes[0] == row.merged_from_index:
+                packets = self._log.read_tails(
+                    layout.entry_indexes, layout.packet_bytes_per_entry, layout.entry_end_offsets
+                )
                 if packets is not None and crc32(packets) == layout.crc:
-                    return layout.batch(packets)
-                indexes = layout.indexes.tolist()
+                    return layout.build_merged_batch(packets)
+                indexes = layout.entry_indexes.tolist()
             else:
-                indexes = self._indexes(channel, row)
-        layout, packets = self.join(indexes)
-        if len(packets) != row.row.bytes:
+                indexes = self._list_span_entry_indexes(channel, row)
+        layout, packets = self.read_and_merge_entries(indexes)
+        if len(packets) != row.batch_row.bytes:
             # The size differs because some of the merged entries were purged meanwhile.
             raise CompactedError
-        return layout.batch(packets)
+        return layout.build_merged_batch(packets)
 
-    def _indexes(self, channel: int, row: Row) -> list[int]:
+    def _list_span_entry_indexes(self, channel: int, row: IndexedBatchMetadata) -> list[int]:
         """List the Raft log indexes of the entries that were merged into `row`, by reading each
         entry's own database row.
         """
         found: list[int] = []
-        first = row.joined_from
+        first = row.merged_from_index
         while first <= row.index and (rows := self._database.batch_rows(channel, first, 1024)):
             found += [index for index, _ in rows if index <= row.index]
             first = rows[-1][0] + 1
@@ -146,14 +152,16 @@ class SpanReader:
             raise CompactedError
         return found
 
-    def join(self, indexes: Sequence[int]) -> tuple[Layout, bytes]:
+    def read_and_merge_entries(self, indexes: Sequence[int]) -> tuple[SpanPacketLayout, bytes]:
         """Read the Raft log entries with these indexes and verify their checksums. Return where
         each entry's MySQL packets lie on disk, and all the packets concatenated.
 
         Raises CompactedError or StorageErrors.
         """
         wanted = np.array(indexes, np.int64)
-        lasts = wanted[np.flatnonzero(np.diff(wanted, append=1 << 62) > READ_THROUGH_GAP_ENTRIES)]
+        lasts = wanted[
+            np.flatnonzero(np.diff(wanted, append=1 << 62) > FOREIGN_ENTRIES_PER_GAP_MAX)
+        ]
         entries: list[Entry] = []
         places: list[int] = []
         while len(entries) < len(wanted):
@@ -163,4 +171,4 @@ class SpanReader:
             own = wanted[len(entries) : wanted.searchsorted(first + len(read))] - first
             entries += map(read.__getitem__, own.tolist())
             places += map(read_places.__getitem__, own.tolist())
-        return Layout.of(entries, places)
+        return SpanPacketLayout.from_log_entries(entries, places)

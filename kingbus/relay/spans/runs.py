@@ -14,7 +14,7 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.relay.served_rows import Row
+from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.state.steady_batches import SINGLE_GTID_INTERVAL_STRUCT
 
 SPAN_BYTES: Final = 1 << 20
@@ -58,7 +58,7 @@ def can_span_grow(size: int, first: int, last: int) -> bool:
     return size < SPAN_BYTES and last - first < SPAN_ENTRIES
 
 
-def continues(before: BatchRow, row: BatchRow) -> bool:
+def can_merge_with_previous(before: BatchRow, row: BatchRow) -> bool:
     """Return whether the small batch of events `row` directly follows `before` in the same binlog
     file, and may be merged with it.
     """
@@ -83,7 +83,9 @@ def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[Inde
         row = stored[1]
         joins = not following.begins_in_transaction and is_mergeable_row(row)
         if run and not (
-            joins and can_span_grow(size, run[0][0], stored[0]) and continues(run[-1][1], row)
+            joins
+            and can_span_grow(size, run[0][0], stored[0])
+            and can_merge_with_previous(run[-1][1], row)
         ):
             yield run, True
             run, size = [], 0
@@ -96,22 +98,29 @@ def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[Inde
         yield run, True
 
 
-def merge_rows_into_spans(rows: Sequence[IndexedRow], after: int) -> list[Row]:
-    """Convert the database's metadata of batches of events to `Row` objects, merging small batches
-    after the Raft log index `after` where possible.
+def merge_rows_into_spans(rows: Sequence[IndexedRow], after: int) -> list[IndexedBatchMetadata]:
+    """Convert the database's metadata of batches of events to `IndexedBatchMetadata` objects,
+    merging small batches after the Raft log index `after` where possible.
     """
     alone = sum(index <= after for index, _ in rows[:-1])
-    found = [Row(*each) for each in rows[:alone]]
+    found = [IndexedBatchMetadata(*each) for each in rows[:alone]]
     for run, _ in group_mergeable_rows(rows[alone:]):
         if len(run) == 1:
-            found.append(Row(*run[0]))
+            found.append(IndexedBatchMetadata(*run[0]))
         else:
             indexes, parts = zip(*run, strict=True)
-            found.append(Row(indexes[-1], join(parts), joined_from=indexes[0], entries=indexes))
-    return found + [Row(*each) for each in rows[-1:]]
+            found.append(
+                IndexedBatchMetadata(
+                    indexes[-1],
+                    merge_batch_rows(parts),
+                    merged_from_index=indexes[0],
+                    entries=indexes,
+                )
+            )
+    return found + [IndexedBatchMetadata(*each) for each in rows[-1:]]
 
 
-def join(rows: Sequence[BatchRow]) -> BatchRow:
+def merge_batch_rows(rows: Sequence[BatchRow]) -> BatchRow:
     """Merge the metadata of consecutive batches of binlog events into one row that describes them
     all.
     """

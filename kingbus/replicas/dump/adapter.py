@@ -2,9 +2,9 @@
 
 import numpy as np
 
-from kingbus.binlog.mariadb_compat import replacement, unsupported_event_types
+from kingbus.binlog.mariadb_compat import build_replacement_event, unsupported_event_types
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
 from kingbus.replicas.dump.request import DumpRequest
 
 
@@ -28,7 +28,9 @@ class MariadbEventAdapter:
         """Whether MariaDB has event types that this client does not know."""
         return bool(self._to_change.any())
 
-    def adapted(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
+    def adapt_unsupported_events(
+        self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
+    ) -> list[DumpOutputPiece]:
         """Return the dump's output `pieces` with every event that the client does not understand
         replaced or omitted.
 
@@ -41,7 +43,7 @@ class MariadbEventAdapter:
         if self._leaves_out:
             held = batch.next_event_packet(-1)
             self._leaves_out = batch.event_continues_after(held - 1)
-        adapted: list[Piece] = []
+        adapted: list[DumpOutputPiece] = []
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
                 adapted.append(piece)
@@ -55,7 +57,7 @@ class MariadbEventAdapter:
                     first = batch.next_event_packet(packet)
                     self._leaves_out = batch.event_continues_after(first - 1)
                     continue
-                event = replacement(batch.event(packet), self._capability, crc=crc)
+                event = build_replacement_event(batch.event(packet), self._capability, crc=crc)
                 if event is not None:
                     adapted.append(GeneratedEvent(event=event))
                 first = packet + 1

@@ -20,7 +20,7 @@ import trio
 
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
-from kingbus.filtering.outbox import NoEventThereError, UnfilterableError
+from kingbus.filtering.outbox import InvalidStartPositionError, UnfilterableError
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.ended_log import PointInTimeLog
@@ -28,16 +28,16 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
+    IndexedBatchMetadata,
     PacketFile,
     PurgedWhileReadingError,
     ReadableBinlog,
-    Row,
     SnapshotInstallingError,
 )
 from kingbus.replicas.dump.filtered_output import FilteredOutput
-from kingbus.replicas.dump.made_events import GeneratedEvent, Piece
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.replicas.dump.mariadb_start import last_sequence_by_server
-from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.next_packets import NewlyCommittedPackets
 from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS, DumpOutput, DumpSink
 from kingbus.replicas.dump.request import (
     STATE_ALL_SENT,
@@ -59,11 +59,11 @@ from kingbus.replicas.dump.start_search import (
     StartSearch,
 )
 from kingbus.replicas.dump.transaction_bounds import (
+    build_unfilterable_error,
     find_transaction_end,
     find_transaction_start,
-    unfilterable,
 )
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 
 ROWS: Final = 256
 """For how many batches of events a binlog dump fetches the metadata at once. Even if the replica
@@ -114,11 +114,11 @@ async def run_dump(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
     )
     with _translate_log_errors(relay, start.session):
-        begin = await start.wait(catch_up, catch_up_seconds_max)
+        begin = await start.wait_for_start_position(catch_up, catch_up_seconds_max)
         if begin is not None:
             dump = _Dump(relay, request, start.session, sink=sink, progress=progress, sender=sender)
             await dump.open(begin)
-            await dump.follow()
+            await dump.stream_events()
 
 
 def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -> ReadableBinlog:
@@ -127,7 +127,7 @@ def _log_ending_at(end: LogEnd, relay: ReadableBinlog, progress: DumpProgress) -
     """
 
     def mark_end_reached() -> None:
-        progress.is_outside_log = True
+        progress.needs_no_local_log_file = True
 
     log = PointInTimeLog(relay, end, reached=mark_end_reached)
     if log.state.file(end.ordinal) is None:
@@ -142,11 +142,11 @@ def _translate_log_errors(relay: ReadableBinlog, session: DumpSession) -> Iterat
     storage exceptions (such as a purged file) into the MySQL errors that the replica is sent.
     """
     try:
-        with relay.reading():
+        with relay.guard_long_read():
             yield
     except PurgedWhileReadingError:
         raise session.purged() from None
-    except NoEventThereError:
+    except InvalidStartPositionError:
         raise session.build_inside_event_error() from None
     except SnapshotInstallingError:
         raise refused(errors.installing_snapshot_error()) from None
@@ -196,20 +196,24 @@ class _Dump:
         self._newest = visible.file, visible.index
         # Raft log entries up to this index are read one at a time instead of in joined groups.
         self._alone_until = 0
-        self._pace = relay.pacing.reader(free_bytes=UNTHROTTLED_BYTES)
+        self._pace = relay.pacing.create_reader_throttle(free_bytes=UNTHROTTLED_BYTES)
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
     async def open(self, begin: DumpStart) -> None:
         """Send the opening events of the dump, and find the first stored packet to send."""
         file = begin.file
-        self.session.note_file(file, self._relay.state)
+        self.session.update_gtid_positions_for_file(file, self._relay.state)
         description: bytes | memoryview = file.description
         if not description:
             self._read = (file.first_index, file.first_index), await self._relay.read_start(file)
             description = self._read[1].event(0)
         if begin.refusal is not None:
             name = self._request.file_name
-            await self._out.send(self.session.hold(name, begin.position, file, description))
+            await self._out.send(
+                self.session.build_events_for_waiting_client(
+                    name, begin.position, file, description
+                )
+            )
             raise begin.refusal
         events = self.session.open(begin, description)
         refusal = self.session.checksum_refusal(file, len(description))
@@ -218,7 +222,7 @@ class _Dump:
             raise refusal
         await self._out.send(events)
         if self._filtered is not None:
-            self._filtered.note_file()
+            self._filtered.switch_to_current_file()
             self._filtered.start_at(begin.position)
         self._index, self._packet = file.first_index, 0
         if begin.position > FIRST_EVENT_POSITION:
@@ -233,11 +237,11 @@ class _Dump:
         searched.
         """
         for row in await self._relay.read_rows(file.first_index - 1, ROWS):
-            if row.row.file != file.ordinal:
+            if row.batch_row.file != file.ordinal:
                 return
-            if row.row.first_transaction < row.row.packets:
+            if row.batch_row.first_transaction < row.batch_row.packets:
                 batch = await self._read_batch_cached(row)
-                first = batch.transaction_before(row.row.first_transaction + 1)
+                first = batch.transaction_before(row.batch_row.first_transaction + 1)
                 assert first is not None
                 self.session.record_first_transaction(first)
                 return
@@ -258,19 +262,19 @@ class _Dump:
             # to send.
             self._index, self._packet, self.session.position = start
             return
-        self._index, self._packet = row.index, row.row.packets
-        if begin.position > row.row.end_position:
+        self._index, self._packet = row.index, row.batch_row.packets
+        if begin.position > row.batch_row.end_position:
             # The requested position follows a gap in the file, and no later event is readable yet.
             return
         packet = (await self._read_batch_cached(row)).find_packet_at_position(begin.position)
         if packet is not None:
             self._packet = packet
-        elif begin.position < row.row.end_position:
+        elif begin.position < row.batch_row.end_position:
             raise self.session.build_inside_event_error()
 
-    async def _find_start_row(self, begin: DumpStart) -> Row | None:
+    async def _find_start_row(self, begin: DumpStart) -> IndexedBatchMetadata | None:
         """Find the index row with the start position, and send heartbeats during the search."""
-        found: Row | None = None
+        found: IndexedBatchMetadata | None = None
         failure: Exception | None = None
         ended = trio.Event()
 
@@ -299,7 +303,7 @@ class _Dump:
             raise failure
         return found
 
-    async def follow(self) -> None:
+    async def stream_events(self) -> None:
         """Send the log to the replica in order, and wait for new transactions at the end of the
         log.
         """
@@ -308,15 +312,19 @@ class _Dump:
             visible = self._relay.state.visible
             join_after = max(self._index, self._alone_until)
             rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
-            self.session.skip_given_up_gtids(self._relay.state.given_up)
+            self.session.skip_given_up_gtids(self._relay.state.accepted_lost_gtids)
             moved = False
             for row in rows:
-                if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
+                if (
+                    is_bounded
+                    and row.index > self._index
+                    and not row.batch_row.begins_in_transaction
+                ):
                     last = self.session.until_reached_event()
                     if last is not None:
                         await self._out.send([last])
                         return
-                if row.joined_from and self.session.may_end_in_row(
+                if row.merged_from_index and self.session.may_end_in_row(
                     row, is_new=self._was_added_during_dump(row)
                 ):
                     # The dump may end inside this group of Raft log entries. Read the entries one
@@ -337,7 +345,7 @@ class _Dump:
             if last is not None:
                 await self._out.send([last])
                 return
-            await self._out.send(self.session.at_end(visible))
+            await self._out.send(self.session.events_at_end_of_log(visible))
             # Report the session's position instead of the last event's, because the session may
             # have moved on over a part of the file that the relay never received.
             self._progress.position = self.session.position
@@ -354,21 +362,21 @@ class _Dump:
         if not self.session.is_unpurged_in(self._relay.state):
             raise self.session.purged()
 
-    def _was_added_during_dump(self, row: Row) -> bool:
+    def _was_added_during_dump(self, row: IndexedBatchMetadata) -> bool:
         """Return whether the row of the log's index covers events that arrived after the dump
         began.
         """
-        return (row.row.file, row.index) > self._newest
+        return (row.batch_row.file, row.index) > self._newest
 
-    async def _send_row(self, row: Row) -> bool:
+    async def _send_row(self, row: IndexedBatchMetadata) -> bool:
         """Send the replica the events that it needs from the batch that `row` describes, skipping
         transactions that it already has. Return False if the whole batch had been handled before.
         """
         first = self._packet if row.index == self._index else 0
-        if first >= row.row.packets:
+        if first >= row.batch_row.packets:
             return False
         session, state = self.session, self._relay.state
-        file = state.file(row.row.file)
+        file = state.file(row.batch_row.file)
         if file is None or not session.is_unpurged_in(state):
             raise session.purged()
         if file.ordinal != session.file:
@@ -385,24 +393,24 @@ class _Dump:
             raise refusal
         if session.needs_transaction_order(row):
             session.record_transaction_order(row, await self._read_batch_cached(row))
-        if not session.skips(row, first, file):
-            await self._pace.yield_to_commits(row.row.bytes)
-            if self._out.takes_files and session.is_whole(row, first, file):
+        if not session.skip_row_if_not_needed(row, first, file):
+            await self._pace.yield_to_commits(row.batch_row.bytes)
+            if self._out.can_send_from_file and session.can_send_row_unchanged(row, first, file):
                 await self._send_whole_row(row, file)
             else:
                 batch = await self._read_batch_cached(row)
                 try:
                     await self._send_batch_pieces(
-                        session.pieces(row, batch, first, file, state), batch, row
+                        session.select_pieces_to_send(row, batch, first, file, state), batch, row
                     )
                 except UnfilterableError as error:
                     raise await self._build_unfilterable_error(error, row, batch) from None
-        self._index, self._packet = row.index, row.row.packets
+        self._index, self._packet = row.index, row.batch_row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
 
     async def _build_unfilterable_error(
-        self, error: UnfilterableError, row: Row, batch: ServedBatch
+        self, error: UnfilterableError, row: IndexedBatchMetadata, batch: ServedBatch
     ) -> DumpRefusedError:
         """Build the error that stops a replica whose user may see only some tables (`--tables`) at
         a transaction that cannot be filtered. The error names the transaction, and says how to get
@@ -411,7 +419,7 @@ class _Dump:
         assert self._filtered is not None
         await self._out.flush()
         packet = self._filtered.stream.packet
-        return unfilterable(
+        return build_unfilterable_error(
             error,
             batch.transaction_before(packet + 1) or self._progress.last_transaction,
             self._filtered.file_name,
@@ -419,43 +427,45 @@ class _Dump:
             by_gtid=self._request.kind == "gtid",
         )
 
-    async def _enter_next_file(self, file: FileRow, left: FileRow | None, row: Row) -> None:
+    async def _enter_next_file(
+        self, file: FileRow, left: FileRow | None, row: IndexedBatchMetadata
+    ) -> None:
         """Move the dump on to the next binlog file, which starts with `row`."""
         session = self.session
         self._progress.state = STATE_FINISHED_FILE
-        session.note_file(file, self._relay.state)
+        session.update_gtid_positions_for_file(file, self._relay.state)
         refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
         if refusal is not None:
             await self._out.flush()
             raise refusal
         description = (await self._read_batch_cached(row)).event(0)
-        self._out.add(session.enter(file, left=left, format_description=description))
+        self._out.add(session.enter_next_file(file, left=left, format_description=description))
         if self._filtered is not None:
-            self._filtered.note_file()
+            self._filtered.switch_to_current_file()
         refusal = session.checksum_refusal(file, len(description))
         if refusal is not None:
             await self._out.flush()
             raise refusal
 
-    async def _send_whole_row(self, row: Row, file: FileRow) -> None:
+    async def _send_whole_row(self, row: IndexedBatchMetadata, file: FileRow) -> None:
         """Send all packets of an index row, directly from the log's file to the socket if possible.
 
         Heartbeats are inserted until the stored packets' sequence numbers are the expected ones.
         That saves renumbering the packets, even if they have to be read.
         """
         session, out = self.session, self._out
-        self._progress.unsent_time = row.row.last_time or self._progress.unsent_time
+        self._progress.unsent_time = row.batch_row.last_time or self._progress.unsent_time
         beats = session.heartbeats_to_align(row, file, out.next_sequence)
-        if beats and not row.row.begins_in_transaction:
-            out.add(session.beats(beats))
+        if beats and not row.batch_row.begins_in_transaction:
+            out.add(session.build_alignment_heartbeats(beats))
             beats = 0
         packets: PacketFile | None = None
-        if out.next_sequence == row.row.first_sequence and not self._is_batch_cached(row):
+        if out.next_sequence == row.batch_row.first_sequence and not self._is_batch_cached(row):
             # Send directly from the file only if the events have checksums. Otherwise nobody would
             # notice damage to bytes that the relay does not read.
             packets = self._relay.stored(row) if file.start.checksum_algorithm else None
         if packets is None or not await out.send_from_file(
-            packets, row.row.packets, self._relay.in_thread
+            packets, row.batch_row.packets, self._relay.in_thread
         ):
             batch = await self._read_batch_cached(row)
             await self._send_batch_pieces(
@@ -463,12 +473,12 @@ class _Dump:
             )
             return
         session.advance_past_row(row)
-        if row.row.HasField("last_gtid"):
-            gtid = row.row.last_gtid
+        if row.batch_row.HasField("last_gtid"):
+            gtid = row.batch_row.last_gtid
             self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
 
     async def _send_batch_pieces(
-        self, pieces: Sequence[Piece], batch: ServedBatch, row: Row
+        self, pieces: Sequence[DumpOutputPiece], batch: ServedBatch, row: IndexedBatchMetadata
     ) -> None:
         """Send `pieces`, the stored packets and generated events that were chosen for the replica
         from one batch of binlog events. Also update the last GTID and the lag that the status shows
@@ -476,8 +486,8 @@ class _Dump:
         """
         # Estimate the lag from the batch's first event, unless that event is misleadingly old: it
         # may have been sent before an idle period, or be the first event of a file.
-        is_whole = row.index != self._index and not batch.meta.HasField("file_start")
-        oldest = batch.meta.first_time if is_whole else batch.meta.last_time
+        is_whole = row.index != self._index and not batch.batch_metadata.HasField("file_start")
+        oldest = batch.batch_metadata.first_time if is_whole else batch.batch_metadata.last_time
         self._progress.unsent_time = oldest or self._progress.unsent_time
         asked = self._ack_request_packet(batch, row) if self._out.marks else 0
         for piece in pieces:
@@ -489,28 +499,28 @@ class _Dump:
                     await self._out.send_stored(batch, first, asked, ask=True)
                     first = asked
                 await self._out.send_stored(batch, first, piece.last)
-        transaction = batch.transaction_before(row.row.packets)
+        transaction = batch.transaction_before(row.batch_row.packets)
         if transaction is not None:
             self._progress.last_transaction = transaction
 
-    def _ack_request_packet(self, batch: ServedBatch, row: Row) -> int:
+    def _ack_request_packet(self, batch: ServedBatch, row: IndexedBatchMetadata) -> int:
         """Return after how many packets to request a semi-sync acknowledgement, or 0 for no
         request.
 
         A request is made at the end of the log, and otherwise after ASK_BYTES. An acknowledgement
         covers all earlier transactions, so not every transaction needs its own.
         """
-        out, meta = self._out, batch.meta
+        out, meta = self._out, batch.batch_metadata
         is_last = row.index >= self._relay.state.visible.index
         if not (is_last or out.unasked_bytes >= ASK_BYTES):
             return 0
         ends_transaction = bool(meta.visible_transactions) or meta.closes_transaction
         return meta.visible_packets if ends_transaction else 0
 
-    def _is_batch_cached(self, row: Row) -> bool:
+    def _is_batch_cached(self, row: IndexedBatchMetadata) -> bool:
         return self._read is not None and self._read[0] == (row.first, row.index)
 
-    async def _read_batch_cached(self, row: Row) -> ServedBatch:
+    async def _read_batch_cached(self, row: IndexedBatchMetadata) -> ServedBatch:
         if self._read is None or not self._is_batch_cached(row):
             # Free the old batch before reading the next batch, to limit memory use.
             self._read = None
@@ -544,7 +554,7 @@ class _Dump:
         self._out.add_heartbeat(self.session.heartbeat())
         await self._out.flush()
 
-    async def _wait_for_new_events(self, visible: VisibleEnd) -> None:
+    async def _wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
         """Wait at the end of the binlog (`visible`) for new transactions, sending heartbeats
         meanwhile.
 
@@ -553,9 +563,9 @@ class _Dump:
         """
         if self._sender is not None and self._can_use_shared_sender(visible):
             self.place = visible
-            self.session.skip_given_up_gtids(self._relay.state.given_up)
+            self.session.skip_given_up_gtids(self._relay.state.accepted_lost_gtids)
             await self._sender.wait(self, asks=self._out.marks)
-            await self._out.finish()
+            await self._out.send_remaining_bytes()
             return
         while True:
             with trio.move_on_at(self.next_heartbeat_time) as until_heartbeat:
@@ -564,11 +574,11 @@ class _Dump:
                 return
             await self._send_heartbeat()
 
-    def _can_use_shared_sender(self, visible: VisibleEnd) -> bool:
+    def _can_use_shared_sender(self, visible: ReadableBinlogEnd) -> bool:
         """Return whether this dump has sent everything up to `visible` and can be handed to the
         shared sender, which serves all caught-up replicas together. `visible` may be stale.
         """
-        if self._sender is None or self._request.non_blocking or not self._out.sends_at_once:
+        if self._sender is None or self._request.non_blocking or not self._out.can_send_nowait:
             return False
         has_all = (self._index, self._packet) == (visible.index, visible.packets)
         return has_all and self.session.can_use_shared_packets(visible)
@@ -579,7 +589,7 @@ class _Dump:
         """
         return self._out.send_heartbeat_nowait(self.session.heartbeat())
 
-    def take(self, packets: NextPackets) -> bool:
+    def take(self, packets: NewlyCommittedPackets) -> bool:
         """Send newly committed packets to a caught-up replica without blocking. Return False if the
         socket is full or the packets need individual handling, so that the dump must continue in
         its own task. Implements `shared_sender.WaitingDump`.
@@ -592,7 +602,7 @@ class _Dump:
         self._index, self._packet = end.index, end.packets
         progress.position = end.position
         progress.last_transaction = packets.last_transaction or progress.last_transaction
-        if not out.send_at_once(
+        if not out.send_nowait(
             taken, may_ask_later=out.marks and self.session.may_send_extra_heartbeat
         ):
             progress.state, progress.unsent_time = STATE_SENDING, packets.last_event_time

@@ -18,7 +18,7 @@ from kingbus.binlog.mariadb import as_ordinary_gtid_event
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import COMMIT_QUERY_BODY, SUPPRESS_USE_FLAG_BYTES
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
 
 _IS_OUTSIDE_TRANSACTION: Final = np.isin(
     np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
@@ -37,16 +37,20 @@ class TransactionEmptier:
         self._gtids = gtids
         self._is_inside = False
 
-    def emptied(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
+    def empty_omitted_transactions(
+        self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
+    ) -> list[DumpOutputPiece]:
         """Return the dump's output `pieces` with each transaction that is to be omitted reduced to
         its GTID event and a COMMIT.
         """
-        starts, found = batch.transaction_packets, list[Piece]()
+        starts, found = batch.transaction_packets, list[DumpOutputPiece]()
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
                 found.append(piece)
                 continue
-            spans = batch.cut(piece.first, piece.last, self._gtids, skipping=self._is_inside)
+            spans = batch.split_into_send_and_skip_ranges(
+                piece.first, piece.last, self._gtids, skipping=self._is_inside
+            )
             for first, last, is_sent in spans:
                 self._is_inside = not is_sent
                 if is_sent:

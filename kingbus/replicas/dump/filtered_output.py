@@ -16,14 +16,19 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
-from kingbus.filtering.outbox import Packets, PositionOverrun, build_filler_event
+from kingbus.filtering.outbox import FilteredPackets, PositionOverrun, build_filler_event
 from kingbus.filtering.row_runs import PACKET_EVENT_OFFSET
-from kingbus.filtering.stream import FilteredStream, Pause, TriggerLookupRequest, XidLookupRequest
+from kingbus.filtering.stream import (
+    FilteredStream,
+    FilterYieldPoint,
+    TriggerLookupRequest,
+    XidLookupRequest,
+)
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.dump.adapter import MariadbEventAdapter
-from kingbus.replicas.dump.made_events import GeneratedEvent, Piece, StoredPackets
+from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPackets
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.prepared_search import XaPrepareSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
@@ -43,7 +48,9 @@ none of it should have been sent.
 
 
 class FilteredOutput(DumpOutput):
-    """Sends only the events of the user's tables. Call `note_file` at the start of each file."""
+    """Sends only the events of the user's tables. Call `switch_to_current_file` at the start of
+    each file.
+    """
 
     def __init__(
         self,
@@ -61,7 +68,7 @@ class FilteredOutput(DumpOutput):
         self.stream = FilteredStream(request.tables)
         self._request = request
         self._session = session
-        self._names = session.made
+        self._names = session.artificial_events
         self._file = 0  # This is the ordinal number of the binlog file that is being sent.
         self._tables = request.tables
         self._relay = relay
@@ -101,12 +108,12 @@ class FilteredOutput(DumpOutput):
         if self._request.is_server:
             super().add(self._names.build_position_reset(position))
 
-    def note_file(self) -> None:
+    def switch_to_current_file(self) -> None:
         """Switch to the binlog file that the session has just begun, for all following packets."""
         # Copy the file name and event format from the session instead of sharing them, because the
         # session switches to the next file's name before this file's last events have been filtered
         # and sent.
-        self._names, self._file = copy(self._session.made), self._session.file
+        self._names, self._file = copy(self._session.artificial_events), self._session.file
         out, request = self.stream.out, self._request
         file = self._relay.state.file(self._session.file)
         out.server_version = file.start.server_version if file is not None else ""
@@ -123,7 +130,7 @@ class FilteredOutput(DumpOutput):
         replica the events that remain.
 
         Raises UnfilterableError for a transaction that cannot be filtered, and the other errors of
-        `FilteredStream.take`.
+        `FilteredStream.filter_packets`.
         """
         mark = None
         if self._request.heartbeat_period_s and not self._request.is_server:
@@ -148,13 +155,15 @@ class FilteredOutput(DumpOutput):
             self._position = max(start, stream.out.start)
         asked = None
         if ask:
-            asked = batch.position_of(last) if last < batch.count else batch.meta.end_position
-        steps = stream.take(batch.packets, batch.offsets, first, last)
+            asked = (
+                batch.position_of(last) if last < batch.count else batch.batch_metadata.end_position
+            )
+        steps = stream.filter_packets(batch.packets, batch.offsets, first, last)
         advance = partial(next, steps, None)
         step = advance()
         while step is not None:
-            if isinstance(step, Packets):
-                await self._send_packets(step, ask=step.end == asked)
+            if isinstance(step, FilteredPackets):
+                await self._send_packets(step, ask=step.end_position == asked)
             elif isinstance(step, PositionOverrun):
                 self._reset_replica_position(step.position)
             elif isinstance(step, XidLookupRequest):
@@ -162,19 +171,21 @@ class FilteredOutput(DumpOutput):
             elif isinstance(step, TriggerLookupRequest):
                 await self._look_up_triggers(step)
             else:
-                await self._pause()
-            step = await self._relay.in_thread(advance) if step is Pause.LONG else advance()
+                await self._keep_alive_and_yield()
+            step = (
+                await self._relay.in_thread(advance) if step is FilterYieldPoint.LONG else advance()
+            )
         if batch.event_type(last - 1) == EventType.ROTATE:
             stream.out.has_grown = False
         else:
             await self._keep_alive()
 
-    async def _pause(self) -> None:
+    async def _keep_alive_and_yield(self) -> None:
         await self._keep_alive()
         await trio.lowlevel.checkpoint()
 
     def _open_earlier_log(self) -> ReadableBinlog:
-        second = self._request.second_reader
+        second = self._request.open_second_log_reader
         return self._relay if second is None else second()
 
     async def _look_up_triggers(self, unknown: TriggerLookupRequest) -> None:
@@ -183,32 +194,34 @@ class FilteredOutput(DumpOutput):
         async def pause() -> None:
             # Send the held-back events now, because a heartbeat must not overtake them.
             if trio.current_time() > held_until:
-                for step in self.stream.out.take():
-                    if isinstance(step, Packets):
+                for step in self.stream.out.drain_packets():
+                    if isinstance(step, FilteredPackets):
                         await self._send_packets(step, ask=False)
                     else:
                         self._reset_replica_position(step.position)
-            await self._pause()
+            await self._keep_alive_and_yield()
 
         end = self._file, unknown.position
-        unknown.statements.side_effects = await find_views_and_triggers(
+        unknown.statement_filter.side_effects = await find_views_and_triggers(
             self._open_earlier_log(), end, pause
         )
 
     async def _look_up_xa_prepare(self, unknown: XidLookupRequest) -> None:
-        search = XaPrepareSearch(self._open_earlier_log(), self._tables, unknown.xid, self._pause)
+        search = XaPrepareSearch(
+            self._open_earlier_log(), self._tables, unknown.xid, self._keep_alive_and_yield
+        )
         emptied = await search.was_emptied(self._session.file, unknown.position)
-        self.stream.emptied[unknown.xid] = emptied
+        self.stream.emptied_xa_transactions[unknown.xid] = emptied
 
-    async def _send_packets(self, packets: Packets, *, ask: bool) -> None:
+    async def _send_packets(self, packets: FilteredPackets, *, ask: bool) -> None:
         meta = EventBatch(
             packet_offsets=packets.offsets.astype("<u4").tobytes(),
-            begins_in_event=packets.begins_in_event,
+            begins_in_event=packets.continues_split_event,
         )
-        batch = ServedBatch.of(b"", meta, packets.data)
-        pieces: list[Piece] = [StoredPackets(first=0, last=batch.count)]
+        batch = ServedBatch.from_decoded_entry(b"", meta, packets.data)
+        pieces: list[DumpOutputPiece] = [StoredPackets(first=0, last=batch.count)]
         if self._names.is_mariadb and self._adapter.is_needed:
-            pieces = self._adapter.adapted(pieces, batch, crc=self._names.crc)
+            pieces = self._adapter.adapt_unsupported_events(pieces, batch, crc=self._names.crc)
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
                 super().add([piece])
@@ -216,7 +229,7 @@ class FilteredOutput(DumpOutput):
                 asks = ask and piece.last == batch.count
                 await super().send_stored(batch, piece.first, piece.last, ask=asks)
         self._position, self._is_in_event = (
-            packets.end,
+            packets.end_position,
             batch.event_continues_after(batch.count - 1),
         )
 

@@ -70,7 +70,11 @@ def error_for_file_in_gap(request: DumpRequest, state: ServedState) -> DumpRefus
         if not following.missing_before or following.name < _next_file_name(file.name):
             continue
         served = state.get_next_served_file_name(file, _next_file_name(file.name))
-        shown = request.rising_names().after(file, served) if request.rising_names else served
+        shown = (
+            request.rising_names().get_next_renumbered_name(file, served)
+            if request.rising_names
+            else served
+        )
         if request.file_name in {served, shown}:
             return error_for_gap_before_file(following, None)
     return None

@@ -14,7 +14,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.source_reports import SourceReport
@@ -49,8 +49,12 @@ def _has_unreceived_gtids(coming: GtidSet, executed: GtidSet) -> bool:
     For MariaDB only the last GTID of each domain is compared. The servers of a domain share one
     sequence, so the reported ranges include GTIDs that never existed and would never arrive.
     """
-    ends = Position.of(coming)
-    return not (Position.of(executed).covers(ends) if ends.last else executed.contains(coming))
+    ends = MariadbGtidPosition.from_gtid_set(coming)
+    return not (
+        MariadbGtidPosition.from_gtid_set(executed).covers(ends)
+        if ends.last
+        else executed.contains(coming)
+    )
 
 
 class AheadReplicaTracker:
@@ -104,16 +108,20 @@ class AheadReplicaTracker:
     ) -> ArrivalForecast:
         if not report.has_source:
             return ArrivalForecast.NEVER
-        if extra is not None and report.coming is not None:
+        if extra is not None and report.gtids_still_to_receive is not None:
             return (
-                ArrivalForecast.COMING if report.coming.contains(extra) else ArrivalForecast.NEVER
+                ArrivalForecast.COMING
+                if report.gtids_still_to_receive.contains(extra)
+                else ArrivalForecast.NEVER
             )
-        if report.coming is not None and _has_unreceived_gtids(report.coming, state.executed):
+        if report.gtids_still_to_receive is not None and _has_unreceived_gtids(
+            report.gtids_still_to_receive, state.executed
+        ):
             return ArrivalForecast.COMING
         # No GTID sets can be compared, so judge by time: once the relay has received everything
         # that the source wrote before the replica connected, the replica's extra transactions will
         # never arrive.
-        if self.is_later(state.files[-1].last_time):
+        if self.is_after_replica_connected(state.files[-1].last_time):
             return ArrivalForecast.NEVER
         quiet = report.quiet_seconds
         if quiet is not None and report.asked_at - quiet > self.arrived:
@@ -127,7 +135,7 @@ class AheadReplicaTracker:
         """
         return self._was_coming and state.source is self._session
 
-    def is_later(self, time: int) -> bool:
+    def is_after_replica_connected(self, time: int) -> bool:
         """Return whether an event with this timestamp was certainly written after the replica
         connected.
         """
@@ -136,6 +144,6 @@ class AheadReplicaTracker:
             and time > self.arrived_at_source + CLOCK_TOLERANCE_SECONDS
         )
 
-    def is_of_other_source(self, file: FileRow) -> bool:
+    def is_file_from_other_source(self, file: FileRow) -> bool:
         """Return whether `file` belongs to another source than the one at the replica's arrival."""
         return self._epoch is not None and file.epoch != self._epoch

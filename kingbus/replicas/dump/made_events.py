@@ -19,7 +19,7 @@ from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
 from kingbus.binlog.events import Rotate
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import build_artificial_gtid_list
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.replicas.dump.request import DumpRequest
@@ -50,7 +50,7 @@ class StoredPackets:
     last: int
 
 
-Piece = GeneratedEvent | StoredPackets
+DumpOutputPiece = GeneratedEvent | StoredPackets
 
 
 class ArtificialEvents:
@@ -75,19 +75,19 @@ class ArtificialEvents:
     def build_rotate_to_file(self, file: FileRow, position: int) -> GeneratedEvent:
         """Build the artificial ROTATE event that a dump sends at the start of each file."""
         names = self._rising_names
-        self.file_name = file.served_name if names is None else names().of(file)
+        self.file_name = file.served_name if names is None else names().get_renumbered_name(file)
         self.has_rotated = False
         return self._build_rotate(position)
 
-    def announced(self, file: FileRow, served_name: str) -> str:
+    def next_file_name_for_client(self, file: FileRow, served_name: str) -> str:
         """Return the name of the binlog file after `file` as this client must see it in the ROTATE
         event. That is `served_name`, except for CDC connectors, which see renumbered file names.
         """
         if self._rising_names is None:
             return served_name
-        return self._rising_names().after(file, served_name)
+        return self._rising_names().get_next_renumbered_name(file, served_name)
 
-    def describe(self, start: FileStart, format_description: BytesLike) -> None:
+    def set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
         """Switch to a new binlog file's FORMAT_DESCRIPTION event, which determines whether later
         artificial events have checksums and which heartbeat version they use.
         """
@@ -109,7 +109,9 @@ class ArtificialEvents:
         event = fake_rotate(self.file_name, position, server_id=self._server_id, crc=self.crc)
         return GeneratedEvent(event=event)
 
-    def gtid_list(self, gtids: Position, position: int, flags: int = 0) -> GeneratedEvent:
+    def gtid_list(
+        self, gtids: MariadbGtidPosition, position: int, flags: int = 0
+    ) -> GeneratedEvent:
         """Build the GTID_LIST event that tells a MariaDB replica which GTIDs it has at this
         position.
         """

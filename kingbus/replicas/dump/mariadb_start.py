@@ -13,17 +13,21 @@ from functools import partial
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
     SEQUENCE_MAX,
-    Position,
+    MariadbGtidPosition,
     is_mariadb_key,
     make_domain_server_key,
     split_domain_server_key,
 )
-from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end, without
+from kingbus.binlog.mariadb_order import (
+    domains_past_position,
+    mariadb_position_at_end,
+    rewind_before_lost_gtids,
+)
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState, decode_cached_gtid_set
-from kingbus.replicas.dump.request import DumpRequest, PerhapsBehindError, refused
+from kingbus.replicas.dump.request import DumpRequest, ReplicaAheadOfNodeError, refused
 from kingbus.state.gaps import purged_before_first_file
 
 
@@ -39,19 +43,21 @@ class ServablePosition:
     """
 
 
-def fit(position: Position, request: DumpRequest, state: ServedState) -> ServablePosition:
+def check_gtid_start_position(
+    position: MariadbGtidPosition, request: DumpRequest, state: ServedState
+) -> ServablePosition:
     """Check a MariaDB replica's GTID position, and find the file in which its dump starts.
 
-    Raises DumpRefusedError, or PerhapsBehindError if this node may simply lag.
+    Raises DumpRefusedError, or ReplicaAheadOfNodeError if this node may simply lag.
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
-    target = Position({**_deleted_domains(state), **position.last})
+    target = MariadbGtidPosition({**_deleted_domains(state), **position.last})
     # Choose the start file without regard to transactions that an operator declared lost. Removing
     # their GTIDs could hide the order of the other transactions, whereas starting one file too
     # early is harmless. Lost transactions matter only in the check for purged files below.
     is_late = partial(needs_events_before_file, target, state=state, given_up=GtidSet())
     count = bisect_left(files, True, key=is_late)
-    if not count and needs_events_before_file(target, files[0], state, state.given_up):
+    if not count and needs_events_before_file(target, files[0], state, state.accepted_lost_gtids):
         raise refused(errors.mariadb_gtid_purged_error())
     file = files[max(count - 1, 0)]
     for domain, (server, sequence) in sorted(position.last.items()):
@@ -60,7 +66,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
             continue
         if _may_predate_log(key, sequence, file, state):
             raise refused(errors.mariadb_gtid_purged_error())
-        if executed.overlaps_run(key, "", sequence, SEQUENCE_MAX):
+        if executed.overlaps_range(key, "", sequence, SEQUENCE_MAX):
             # The log lacks the replica's GTID, but has higher sequence numbers from the same
             # server. Like MariaDB, refuse the replica only in `gtid_strict_mode`.
             if request.strict:
@@ -83,7 +89,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
         )
         extra = GtidSet()
         extra.add(key, "", sequence, sequence)
-        raise PerhapsBehindError(error, extra)
+        raise ReplicaAheadOfNodeError(error, extra)
     return ServablePosition(
         file=file,
         unknown_domains=frozenset(domain for domain in position.last if domain not in ends),
@@ -91,7 +97,7 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Servabl
 
 
 def needs_events_before_file(
-    position: Position, file: FileRow, state: ServedState, given_up: GtidSet
+    position: MariadbGtidPosition, file: FileRow, state: ServedState, given_up: GtidSet
 ) -> bool:
     """Return whether a replica at `position` needs transactions from before `file`."""
     before = decode_cached_gtid_set(state.previous_gtids(file))
@@ -99,7 +105,7 @@ def needs_events_before_file(
     passed = domains_past_position(position, before, last)
     if passed and given_up:
         rest = domains_past_position(
-            position, before.subtract(given_up), without(last, before, given_up)
+            position, before.subtract(given_up), rewind_before_lost_gtids(last, before, given_up)
         )
         # Handle the domains in which the replica's own GTID was declared lost by an operator. That
         # GTID was subtracted for `rest`, so `rest` says nothing reliable about these domains.
@@ -120,12 +126,14 @@ def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedStat
     the last GTID of each domain, not the last GTID of every server.
     """
     listed = decode_cached_gtid_set(file.start.previous_gtids)
-    purged = Position.of(state.purged).end_of(key)
+    purged = MariadbGtidPosition.from_gtid_set(state.purged).sequence_in_domain(key)
     if purged and listed.contains_gtid(key, "", sequence):
         return True
-    if state.executed.overlaps_run(key, "", 1, sequence):
+    if state.executed.overlaps_range(key, "", 1, sequence):
         return False
-    at_start = Position.of(purged_before_first_file(state)).end_of(key)
+    at_start = MariadbGtidPosition.from_gtid_set(
+        purged_before_first_file(state)
+    ).sequence_in_domain(key)
     return sequence < at_start or (purged > 0 and key in state.executed.uuids())
 
 
@@ -139,7 +147,7 @@ def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
     first, newest = state.files[0], state.files[-1]
     if newest.gaps or newest.cut_position or not newest.start.previous_gtids:
         return {}
-    known = Position.of(GtidSet.decode(newest.start.previous_gtids)).last
+    known = MariadbGtidPosition.from_gtid_set(GtidSet.decode(newest.start.previous_gtids)).last
     ends = state.mariadb_position.last
     return {
         domain: end
@@ -150,7 +158,7 @@ def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
     }
 
 
-def _is_past_until(until: Position | None, domain: int, executed: GtidSet) -> bool:
+def _is_past_until(until: MariadbGtidPosition | None, domain: int, executed: GtidSet) -> bool:
     """Return whether a MariaDB replica started with START SLAVE UNTIL needs no transactions of this
     domain. That is so if its stop position `until` omits the domain, or names a GTID that the log
     already has.

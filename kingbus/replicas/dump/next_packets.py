@@ -14,17 +14,21 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.binlog.arrays import Numbers
+from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.binlog.mariadb_compat import GTID, replacement, unsupported_event_types
+from kingbus.binlog.mariadb_compat import (
+    CAPABILITY_GTID,
+    build_replacement_event,
+    unsupported_event_types,
+)
 from kingbus.binlog.semi_sync import SEMI_SYNC_HEADER_BYTES, SEMI_SYNC_MAGIC
-from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch, marked
-from kingbus.relay.served_rows import Row, decode_cached_gtid_set
+from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch, add_semi_sync_headers
+from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
 from kingbus.state.batch_rows import GtidRange
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.steady_batches import SteadyBatch
+from kingbus.state.changes import ReadableBinlogEnd
+from kingbus.state.steady_batches import AppliedEventBatch
 
 SHARED_BYTES_MAX: Final = 512 << 10
 """The maximum size of new packets that are prepared once for all caught-up replicas. If more has
@@ -56,19 +60,21 @@ class SharedPackets:
     def __init__(self, data: bytearray | memoryview, offsets: Sequence[int]) -> None:
         self.data, self.offsets = data, offsets
         self.size, self.count = len(data), len(offsets)
-        self._bounds: Numbers | None = None
+        self._bounds: Int64Array | None = None
         self._adapted: dict[tuple[int, bool], SharedPackets] = {}
         self._marked: dict[bool, SharedPackets] = {}
         self._numbered: dict[int, memoryview] = {}
 
     @property
-    def bounds(self) -> Numbers:
+    def bounds(self) -> Int64Array:
         """The offset at which each packet starts, followed by the total size, as a numpy array."""
         if self._bounds is None:
             self._bounds = np.array((*self.offsets, self.size), np.int64)
         return self._bounds
 
-    def adapted(self, capability: int, *, annotate: bool, crc: bool) -> "SharedPackets":
+    def adapt_for_mariadb_client(
+        self, capability: int, *, annotate: bool, crc: bool
+    ) -> "SharedPackets":
         """Return the packets adapted to a MariaDB client, possibly none; see `mariadb_compat`."""
         found = self._adapted.get((capability, annotate))
         if found is None:
@@ -77,13 +83,13 @@ class SharedPackets:
             kept = ~unsupported_event_types(capability, annotate=annotate)[types]
             # Only clients without GTID support need replacement events; for newer clients, events
             # are only omitted.
-            if capability < GTID:
+            if capability < CAPABILITY_GTID:
                 data = data.copy()
                 for packet in np.flatnonzero(~kept).tolist():
                     event = data.data[
                         bounds.item(packet) + _EVENT_OFFSET_IN_PACKET : bounds.item(packet + 1)
                     ]
-                    if (other := replacement(event, capability, crc=crc)) is not None:
+                    if (other := build_replacement_event(event, capability, crc=crc)) is not None:
                         event[:], kept[packet] = other, True
             sizes = np.diff(bounds)
             data, sizes = data[kept.repeat(sizes)], sizes[kept]
@@ -91,7 +97,7 @@ class SharedPackets:
             self._adapted[capability, annotate] = found
         return found
 
-    def marked(self, *, ask: bool) -> "SharedPackets":
+    def with_semi_sync_headers(self, *, ask: bool) -> "SharedPackets":
         """Return the packets with semi-sync headers. With `ask` the last requests an
         acknowledgement.
         """
@@ -111,11 +117,13 @@ class SharedPackets:
                 offsets = (
                     self.bounds[:-1] + SEMI_SYNC_HEADER_BYTES * np.arange(self.count)
                 ).tolist()
-                found = SharedPackets(marked(self.data, self.bounds, 0, ask=ask).data, offsets)
+                found = SharedPackets(
+                    add_semi_sync_headers(self.data, self.bounds, 0, ask=ask).data, offsets
+                )
             self._marked[ask] = found
         return found
 
-    def numbered(self, sequence: int) -> memoryview:
+    def with_sequence_numbers(self, sequence: int) -> memoryview:
         """Return the packets with sequence numbers that start at `sequence`, which is 0 to 255."""
         found = self._numbered.get(sequence)
         if found is None:
@@ -133,23 +141,24 @@ class SharedPackets:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class NextPackets:
+class NewlyCommittedPackets:
     """Newly committed binlog packets, prepared once for all replicas that have received everything
     before them.
 
-    `end` is the binlog position after the packets. `runs` are the GTID ranges of the batches that
-    the packets come from. `begins_transaction` is true if the first packet starts a transaction.
+    `end` is the binlog position after the packets. `gtid_ranges` are the GTID ranges of the batches
+    that the packets come from. `begins_transaction` is true if the first packet starts a
+    transaction.
     """
 
-    end: VisibleEnd
+    end: ReadableBinlogEnd
     stored: SharedPackets
-    runs: Sequence[GtidRange]
+    gtid_ranges: Sequence[GtidRange]
     begins_transaction: bool
     last_event_time: int
     last_transaction: tuple[bytes, str, int] | None
 
 
-def prepare_newest_packets(batch: SteadyBatch) -> NextPackets | None:
+def prepare_newest_packets(batch: AppliedEventBatch) -> NewlyCommittedPackets | None:
     """Prepare the packets of the batch that was just committed, for dumps that have sent everything
     before that batch.
 
@@ -160,10 +169,10 @@ def prepare_newest_packets(batch: SteadyBatch) -> NextPackets | None:
     if type_at >= packets.nbytes or packets[type_at] == EventType.ROTATE:
         return None
     uuid, tag, _, last = batch.runs[-1]
-    return NextPackets(
+    return NewlyCommittedPackets(
         end=batch.end,
         stored=SharedPackets(packets, batch.offsets),
-        runs=batch.runs,
+        gtid_ranges=batch.runs,
         begins_transaction=not row.first_transaction,
         last_event_time=batch.last_time,
         last_transaction=(uuid, tag, last),
@@ -171,11 +180,11 @@ def prepare_newest_packets(batch: SteadyBatch) -> NextPackets | None:
 
 
 def next_packets(
-    place: VisibleEnd,
-    end: VisibleEnd,
-    rows: Iterable[Row],
+    place: ReadableBinlogEnd,
+    end: ReadableBinlogEnd,
+    rows: Iterable[IndexedBatchMetadata],
     batch_of: Callable[[int], ServedBatch | None],
-) -> NextPackets | None:
+) -> NewlyCommittedPackets | None:
     """Prepare the binlog packets between the log positions `place` and `end`, so that they can be
     sent unchanged to all replicas that are at `place`.
 
@@ -183,17 +192,17 @@ def next_packets(
     inspect the packets itself: after a gap, in another file, or with a ROTATE, which may need
     another file name. Also return None if the packets are too large or no longer in memory.
     """
-    parts: list[tuple[Row, ServedBatch, int]] = []
+    parts: list[tuple[IndexedBatchMetadata, ServedBatch, int]] = []
     position, size = place.position, 0
     for row in rows:
         first = place.packets if row.index == place.index else 0
-        last = row.row.packets
+        last = row.batch_row.packets
         if first >= last:
             continue
         batch = batch_of(row.index)
-        if batch is None or row.row.file != place.file:
+        if batch is None or row.batch_row.file != place.file:
             return None
-        if not first and row.row.start_position != position:
+        if not first and row.batch_row.start_position != position:
             return None
         if batch.event_type(last - 1) == EventType.ROTATE:
             return None
@@ -201,13 +210,15 @@ def next_packets(
         if size > SHARED_BYTES_MAX:
             return None
         parts.append((row, batch, first))
-        position = row.row.end_position
+        position = row.batch_row.end_position
     if not parts or (parts[-1][0].index, position) != (end.index, end.position):
         return None
     return _join_batches(end, parts)
 
 
-def _join_batches(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> NextPackets:
+def _join_batches(
+    end: ReadableBinlogEnd, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch, int]]
+) -> NewlyCommittedPackets:
     """Join the packets of several batches.
 
     Each part is an index row, its batch, and the number of the batch's first packet to send.
@@ -216,18 +227,18 @@ def _join_batches(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]
     offsets: list[int] = []
     last_event_time, last_transaction = 0, None
     for row, batch, first in parts:
-        last = row.row.packets
+        last = row.batch_row.packets
         start, stop = batch.offsets.item(first), batch.offsets.item(last)
         offsets += (batch.offsets[first:last] + (len(packets) - start)).tolist()
         packets += batch.packets[start:stop]
-        gtids.update(decode_cached_gtid_set(row.row.gtids))
-        last_event_time = batch.meta.last_time or last_event_time
+        gtids.update(decode_cached_gtid_set(row.batch_row.gtids))
+        last_event_time = batch.batch_metadata.last_time or last_event_time
         last_transaction = batch.transaction_before(last) or last_transaction
     _, batch, first = parts[0]
-    return NextPackets(
+    return NewlyCommittedPackets(
         end=end,
         stored=SharedPackets(packets, offsets),
-        runs=list(gtids.runs()),
+        gtid_ranges=list(gtids.runs()),
         begins_transaction=first in batch.transaction_packets.tolist(),
         last_event_time=last_event_time,
         last_transaction=last_transaction,

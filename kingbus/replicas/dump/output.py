@@ -17,7 +17,7 @@ from kingbus.relay.served_batch import (
     PACKET_PAYLOAD_MAX,
     LargeSemiSyncEvent,
     ServedBatch,
-    marked,
+    add_semi_sync_headers,
     renumber_packets,
 )
 from kingbus.relay.served_rows import PacketFile
@@ -55,7 +55,7 @@ class FileSink(DumpSink, Protocol):
     """A sink that can also send packets directly from a file; see `streams.SendingSink`."""
 
     @property
-    def takes_files(self) -> bool:
+    def can_send_from_file(self) -> bool:
         """Whether `send_file` works. It does not if the connection needs whole packets in
         memory.
         """
@@ -69,12 +69,12 @@ class SinkAtOnce(DumpSink, Protocol):
     """A sink that can also send without waiting; see `streams.SendingSink`."""
 
     @property
-    def sends_at_once(self) -> bool:
+    def can_send_nowait(self) -> bool:
         """Whether this connection can send without waiting."""
         ...
 
-    def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool: ...
-    async def send_rest(self) -> None: ...
+    def send_nowait(self, buffer: bytes | bytearray | memoryview) -> bool: ...
+    async def send_remaining_bytes(self) -> None: ...
 
 
 class DumpOutput:
@@ -102,10 +102,10 @@ class DumpOutput:
         self._asked_in = -1.0
         self._sink = sink
         self._file_sink: FileSink | None = None
-        if isinstance(sink, FileSink) and sink.takes_files and not marks:
+        if isinstance(sink, FileSink) and sink.can_send_from_file and not marks:
             self._file_sink = sink
         self._direct_sink: SinkAtOnce | None = None
-        if isinstance(sink, SinkAtOnce) and sink.sends_at_once:
+        if isinstance(sink, SinkAtOnce) and sink.can_send_nowait:
             self._direct_sink = sink
         self._unfinished = 0  # This is the size of a buffer that has been sent only in part, or 0.
         self.marks = marks
@@ -115,7 +115,7 @@ class DumpOutput:
         self._gathered = bytearray()
 
     @property
-    def takes_files(self) -> bool:
+    def can_send_from_file(self) -> bool:
         """Whether the sink may be able to send packets directly from a file, with
         `send_from_file`.
         """
@@ -161,7 +161,7 @@ class DumpOutput:
         """Send all buffered packets."""
         if self._gathered:
             gathered, self._gathered = self._gathered, bytearray()
-            await self._put(gathered)
+            await self._send_to_sink(gathered)
 
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
@@ -194,13 +194,13 @@ class DumpOutput:
                 await self.flush()
             if size > self._gather_bytes and batch.sequence_of(first) == self.next_sequence:
                 self._sequence += stop - first
-                await self._put(batch.packets[start : start + size])
+                await self._send_to_sink(batch.packets[start : start + size])
                 first = stop
                 continue
             packets = renumber_packets(batch, first, stop, self._sequence)
             self._sequence += stop - first
             if size > self._gather_bytes:
-                await self._put(packets.data)
+                await self._send_to_sink(packets.data)
             else:
                 self._gathered += packets.data
             first = stop
@@ -219,7 +219,9 @@ class DumpOutput:
             stop = int(np.searchsorted(offsets, start + SEND_SLICE_BYTES, side="right")) - 1
             stop = min(max(stop, first + 1), last)
             asks = ask and stop == last
-            packets = marked(batch.packets, offsets[first : stop + 1], self._sequence, ask=asks)
+            packets = add_semi_sync_headers(
+                batch.packets, offsets[first : stop + 1], self._sequence, ask=asks
+            )
             self._sequence += stop - first
             if asks:
                 self._record_ack_request()
@@ -242,10 +244,10 @@ class DumpOutput:
                 return
             self._large = LargeSemiSyncEvent(payload)
             payload = payload[1:]
-        for part in self._large.take(payload):
+        for part in self._large.repack_stored_payload(payload):
             part[3] = self._sequence & 0xFF
             self._sequence += 1
-            await self._put(part)
+            await self._send_to_sink(part)
         if self._large.is_done:
             self._large = None
 
@@ -257,8 +259,8 @@ class DumpOutput:
         header[3] = self._sequence & 0xFF
         self._sequence += 1
         with trio.CancelScope(shield=True):
-            await self._put(header)
-            await self._put(batch.packets[start + PACKET_HEADER_BYTES : end])
+            await self._send_to_sink(header)
+            await self._send_to_sink(batch.packets[start + PACKET_HEADER_BYTES : end])
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def send_from_file(
@@ -289,21 +291,21 @@ class DumpOutput:
                 # reports the damage and waits until the entry is repaired.
                 return False
             raise
-        self._sent(packets.length)
+        self._record_bytes_sent(packets.length)
         self._progress.file_bytes_sent += packets.length
         metrics.DUMP_FILE_BYTES.inc(packets.length)
         return True
 
     @property
-    def sends_at_once(self) -> bool:
-        """Whether the sink can send without waiting, as `send_at_once` and `send_heartbeat_nowait`
+    def can_send_nowait(self) -> bool:
+        """Whether the sink can send without waiting, as `send_nowait` and `send_heartbeat_nowait`
         require.
         """
         return self._direct_sink is not None
 
-    def send_at_once(self, packets: SharedPackets, *, may_ask_later: bool) -> bool:
+    def send_nowait(self, packets: SharedPackets, *, may_ask_later: bool) -> bool:
         """Send packets to the replica without blocking. Return False if the socket could not take
-        all bytes; the caller must then call `finish` next.
+        all bytes; the caller must then call `send_remaining_bytes` next.
 
         With `may_ask_later`, the request for a semi-sync acknowledgement may be postponed, which
         sets `owes_request`. The caller must then send a heartbeat if no more packets follow.
@@ -315,15 +317,15 @@ class DumpOutput:
         if self.marks:
             period = trio.current_time() // ACK_REQUEST_SECONDS
             self.owes_request = may_ask_later and period == self._asked_in
-            packets = packets.marked(ask=not self.owes_request)
+            packets = packets.with_semi_sync_headers(ask=not self.owes_request)
             if not self.owes_request:
                 self._asked_in = period
                 self._record_ack_request()
-        return self._write_without_waiting(packets.numbered(first), packets.size)
+        return self._write_without_waiting(packets.with_sequence_numbers(first), packets.size)
 
     def send_heartbeat_nowait(self, heartbeat: GeneratedEvent) -> bool:
-        """Send a heartbeat without waiting. Return False if bytes remain; then call `finish`
-        next.
+        """Send a heartbeat without waiting. Return False if bytes remain; then call
+        `send_remaining_bytes` next.
         """
         self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
@@ -333,30 +335,30 @@ class DumpOutput:
         assert self._direct_sink is not None
         assert not self._gathered
         self._progress.next_sequence = self._sequence & 0xFF
-        if self._direct_sink.send_at_once(data):
-            self._sent(size)
+        if self._direct_sink.send_nowait(data):
+            self._record_bytes_sent(size)
             return True
         self._unfinished = size
         return False
 
-    async def finish(self) -> None:
-        """Send the bytes that `send_at_once` or `send_heartbeat_nowait` could not send without
+    async def send_remaining_bytes(self) -> None:
+        """Send the bytes that `send_nowait` or `send_heartbeat_nowait` could not send without
         waiting.
         """
         if self._unfinished:
             assert self._direct_sink is not None
             size, self._unfinished = self._unfinished, 0
-            await self._direct_sink.send_rest()
-            self._sent(size)
+            await self._direct_sink.send_remaining_bytes()
+            self._record_bytes_sent(size)
 
-    async def _put(self, data: bytearray | memoryview) -> None:
+    async def _send_to_sink(self, data: bytearray | memoryview) -> None:
         # Advance the sequence number before sending. A cancelled sink has either sent the whole
         # buffer or cannot be used again.
         self._progress.next_sequence = self.next_sequence
         await self._sink.send(data)
-        self._sent(len(data))
+        self._record_bytes_sent(len(data))
 
-    def _sent(self, size: int) -> None:
+    def _record_bytes_sent(self, size: int) -> None:
         self.sent_at = self._progress.last_send_time = trio.current_time()
         self._progress.bytes_sent += size
         metrics.DUMP_BYTES.total += size

@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.filtering.outbox import UnfilterableError
-from kingbus.filtering.stream import FilteredStream, Pause
+from kingbus.filtering.stream import FilteredStream, FilterYieldPoint
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
@@ -59,14 +59,14 @@ class XaPrepareSearch:
         before = position
         while before > file.cut_position:
             start = max(before - stretch_bytes, file.cut_position)
-            walk = await FileWalk.at(self._relay, file, start, end=position)
+            walk = await FileWalk.starting_at_position(self._relay, file, start, end=position)
             found = await self._search_range(walk, before)
             if found is not None:
                 return found
             before = start
         return None
 
-    def _stream(self, file: FileRow) -> FilteredStream:
+    def _create_filtered_stream(self, file: FileRow) -> FilteredStream:
         stream = FilteredStream(self._patterns)
         stream.out.is_for_mysql = True
         stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
@@ -79,18 +79,20 @@ class XaPrepareSearch:
         Return whether the filter removed all changes from the XA transaction that is searched for,
         or None if that transaction is not in these batches.
         """
-        stream, is_open = self._stream(walk.file), False
+        stream, is_open = self._create_filtered_stream(walk.file), False
         while (row := await walk.next_row()) is not None:
-            first, last = 0 if is_open else row.row.first_transaction, row.row.packets
-            if row.row.start_position >= before:
-                if not (is_open and row.row.begins_in_transaction):
+            first, last = 0 if is_open else row.batch_row.first_transaction, row.batch_row.packets
+            if row.batch_row.start_position >= before:
+                if not (is_open and row.batch_row.begins_in_transaction):
                     break
-                last = min(row.row.first_transaction, last)
+                last = min(row.batch_row.first_transaction, last)
             if first < last:
-                is_open = await self._read(stream, await walk.batch(row), first, last)
-        return stream.emptied.get(self._xid)
+                is_open = await self._run_filter_on_packets(
+                    stream, await walk.read_batch(row), first, last
+                )
+        return stream.emptied_xa_transactions.get(self._xid)
 
-    async def _read(
+    async def _run_filter_on_packets(
         self, stream: FilteredStream, batch: ServedBatch, first: int, last: int
     ) -> bool:
         """Run the table filter over the batch's packets `first` to `last` - 1, and return False if
@@ -100,16 +102,22 @@ class XaPrepareSearch:
         the replica must have skipped it to get to its current position.
         """
         while first < last:
-            advance = partial(next, stream.take(batch.packets, batch.offsets, first, last), None)
+            advance = partial(
+                next, stream.filter_packets(batch.packets, batch.offsets, first, last), None
+            )
             try:
                 step = advance()
                 while step is not None:
                     await self._pause()
-                    step = await self._relay.in_thread(advance) if step is Pause.LONG else advance()
+                    step = (
+                        await self._relay.in_thread(advance)
+                        if step is FilterYieldPoint.LONG
+                        else advance()
+                    )
             except UnfilterableError:
                 starts = batch.transaction_packets
                 first = int(starts[starts > stream.packet].min(initial=last))
-                stream.abandon()
+                stream.discard_refused_transaction()
             else:
                 return True
         return False

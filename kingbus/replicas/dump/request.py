@@ -6,7 +6,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike
-from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
+from kingbus.binlog.mariadb_gtid import MalformedPositionError, MariadbGtidPosition
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
@@ -34,11 +34,11 @@ class DumpRequest:
     follows from the GTID set. `checksum` is the algorithm that the client accepts: "CRC32", "NONE",
     or None if the client did not say.
 
-    A MariaDB replica that uses GTIDs has a `Position` instead of a set. `mariadb_capability` says
-    which MariaDB events the client knows, and `wants_annotations` asks for ANNOTATE_ROWS events.
-    The dump ends at the position `until`, if one is given. With `strict` the replica's position
-    must be in the log exactly, and with `ignores_duplicates` the replica may have received more
-    from another source.
+    A MariaDB replica that uses GTIDs has a `MariadbGtidPosition` instead of a set.
+    `mariadb_capability` says which MariaDB events the client knows, and `wants_annotations` asks
+    for ANNOTATE_ROWS events. The dump ends at the position `until`, if one is given. With `strict`
+    the replica's position must be in the log exactly, and with `ignores_duplicates` the replica may
+    have received more from another source.
 
     `is_server` is true for a database server, which skips events with its own server id, and false
     for a CDC client, which does not.
@@ -56,7 +56,7 @@ class DumpRequest:
     replica_uuid: str = ""
     mariadb_capability: int = 0
     wants_annotations: bool = False
-    until: Position | None = None
+    until: MariadbGtidPosition | None = None
     strict: bool = False
     ignores_duplicates: bool = False
     is_server: bool = False
@@ -68,9 +68,9 @@ class DumpRequest:
     """
     tables: TablePatterns | None = None
     """The patterns of the tables whose changes the client may receive, or None for all tables."""
-    emptied: GtidSet | None = None
+    gtids_to_send_empty: GtidSet | None = None
     """The GTIDs of MariaDB transactions that are sent as empty transactions."""
-    second_reader: Callable[[], ReadableBinlog] | None = None
+    open_second_log_reader: Callable[[], ReadableBinlog] | None = None
     """Opens a second reader of log and archive, for searches in the earlier log. The dump's own
     reader of the archive can only move forward.
     """
@@ -102,7 +102,7 @@ class DumpRequest:
         assert self.kind in {"position", "gtid"}
         assert (self.gtid_set is not None) == (self.kind == "gtid")
         assert self.checksum in {"CRC32", "NONE", None}
-        assert self.until is None or isinstance(self.gtid_set, Position)
+        assert self.until is None or isinstance(self.gtid_set, MariadbGtidPosition)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -111,8 +111,8 @@ class DumpProgress:
 
     `file_bytes_sent` is the part of `bytes_sent` that went from a file to the socket.
     `next_sequence` is the number of the next packet, which the caller needs to end the stream.
-    `last_send_time` is on trio's clock. A dump that `is_outside_log` reads the archive, or has read
-    all that it may, so it keeps no purged file of the log in use.
+    `last_send_time` is on trio's clock. A dump that `needs_no_local_log_file` reads the archive, or
+    has read all that it may, so it keeps no purged file of the log in use.
     """
 
     state: str = STATE_STARTING
@@ -125,7 +125,7 @@ class DumpProgress:
     """The timestamp of the oldest event that is being sent; 0 when everything was sent."""
     next_sequence: int = 1
     last_transaction: tuple[bytes, str, int] | None = None
-    is_outside_log: bool = False
+    needs_no_local_log_file: bool = False
 
     @property
     def last_gtid(self) -> str:
@@ -152,15 +152,15 @@ def decode_gtid_set(encoded: BytesLike) -> GtidSet:
         raise refused(errors.malformed_gtid_encoding()) from None
 
 
-def parse_position(text: str) -> Position:
+def parse_position(text: str) -> MariadbGtidPosition:
     """Parse a MariaDB replica's GTID position. Raises DumpRefusedError if it is malformed."""
     try:
-        return Position.parse(text)
+        return MariadbGtidPosition.parse(text)
     except MalformedPositionError as error:
         raise refused(errors.fatal_dump_error(f"Failed to load replica state: {error}")) from None
 
 
-class PerhapsBehindError(Exception):
+class ReplicaAheadOfNodeError(Exception):
     """The replica is ahead of this node, and is refused unless the node turns out to lag.
 
     The node may lag behind the cluster or the source. `extra` holds the transactions by which the

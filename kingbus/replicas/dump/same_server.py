@@ -21,7 +21,7 @@ from kingbus.relay.served_rows import (
     decode_cached_gtid_set,
 )
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.sql.replica_status import ReceiverRow
+from kingbus.sql.replica_status import ReplicaStatusValues
 
 
 class ReceiverStatusGetter(Protocol):
@@ -29,7 +29,7 @@ class ReceiverStatusGetter(Protocol):
     binlog from the source.
     """
 
-    async def __call__(self) -> ReceiverRow | None: ...
+    async def __call__(self) -> ReplicaStatusValues | None: ...
 
 
 async def error_for_duplicate_identity(

@@ -27,8 +27,8 @@ from kingbus.binlog.gtid import GtidSet, SkippedGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import FLAG_UNTIL_REACHED, decode_gtid_list
 from kingbus.binlog.mariadb_gtid import (
-    MariadbSkipWindow,
-    Position,
+    MariadbGtidPosition,
+    MariadbSkippedGtids,
     is_mariadb_key,
     split_domain_server_key,
 )
@@ -37,24 +37,24 @@ from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row, ServedState, decode_cached_gtid_set
+from kingbus.relay.served_rows import IndexedBatchMetadata, ServedState, decode_cached_gtid_set
 from kingbus.replicas.dump.adapter import MariadbEventAdapter
 from kingbus.replicas.dump.emptier import TransactionEmptier
 from kingbus.replicas.dump.gap_stops import error_for_gap_before_file
 from kingbus.replicas.dump.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
     ArtificialEvents,
+    DumpOutputPiece,
     GeneratedEvent,
-    Piece,
     StoredPackets,
     renamed_rotate,
 )
 from kingbus.replicas.dump.mariadb_start import error_for_new_domain
-from kingbus.replicas.dump.next_packets import NextPackets, SharedPackets
+from kingbus.replicas.dump.next_packets import NewlyCommittedPackets, SharedPackets
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.same_server import would_skip_as_own_events
 from kingbus.replicas.dump.start import DumpStart, ReplicaAhead, WaitForFirstFile, decide_dump_start
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 
 PHASE_BYTES_MIN: Final = 8 << 20
 """Stored packets can be sent unchanged only if their MySQL sequence numbers are the ones that the
@@ -76,12 +76,14 @@ class DumpSession:
         self._made = ArtificialEvents(request, server_id=server_id)
         self.server_id = server_id
         self._adapter = MariadbEventAdapter(request)
-        self._emptier = TransactionEmptier(request.emptied) if request.emptied else None
+        self._emptier = (
+            TransactionEmptier(request.gtids_to_send_empty) if request.gtids_to_send_empty else None
+        )
         self._excluded: SkippedGtids | None = request.gtid_set
         self._given_up = GtidSet()
-        self._window: MariadbSkipWindow | None = None
-        if isinstance(request.gtid_set, Position):
-            self._excluded = self._window = MariadbSkipWindow(request.gtid_set, request.until)
+        self._window: MariadbSkippedGtids | None = None
+        if isinstance(request.gtid_set, MariadbGtidPosition):
+            self._excluded = self._window = MariadbSkippedGtids(request.gtid_set, request.until)
         # The file and position at which the dump started are kept for error messages.
         self._first_file = ""
         self._first_position = 0
@@ -89,7 +91,7 @@ class DumpSession:
         self._adapts = False
         # This is true if the current file was written by a server with the replica's server id.
         self._shares_id = False
-        self._has_position = isinstance(request.gtid_set, Position)
+        self._has_position = isinstance(request.gtid_set, MariadbGtidPosition)
         # The file ordinal and position that the dump has reached in the relay's log.
         self.file = 0
         self.position = 0
@@ -103,13 +105,13 @@ class DumpSession:
         # Heartbeats were last inserted at this file and position to align the packet sequence
         # numbers.
         self._phased = 0, 0
-        self._inspected: Row | None = None
+        self._inspected: IndexedBatchMetadata | None = None
         # This caches whether the batch of events in `_inspected` has transactions that the replica
         # must not be sent.
         self._met = False
 
     @property
-    def made(self) -> ArtificialEvents:
+    def artificial_events(self) -> ArtificialEvents:
         """The builder of the artificial events of the current file."""
         return self._made
 
@@ -131,7 +133,7 @@ class DumpSession:
         else:
             self._excluded = self._request.gtids_to_skip(given_up)
 
-    def hold(
+    def build_events_for_waiting_client(
         self, name: str, position: int, file: FileRow, format_description: BytesLike
     ) -> list[GeneratedEvent]:
         """Build the ROTATE and FORMAT_DESCRIPTION events for a replica whose dump cannot start yet.
@@ -141,7 +143,7 @@ class DumpSession:
         of `file`. `open` may be called afterwards.
         """
         rotate = self._made.build_rotate_to_file(FileRow(served_name=name), position)
-        self._made.describe(file.start, format_description)
+        self._made.set_format_description(file.start, format_description)
         self.position = position
         described = format_description_for_dump(format_description, from_start=False, log_pos=0)
         return [rotate, GeneratedEvent(event=described)]
@@ -157,7 +159,7 @@ class DumpSession:
         self.file, self.position = file.ordinal, position
         events = [self._made.build_rotate_to_file(file, position)]
         self._set_format_description(file.start, format_description)
-        if isinstance(self._request.gtid_set, Position):
+        if isinstance(self._request.gtid_set, MariadbGtidPosition):
             had = self._request.gtid_set.last
             self._unknown_domains = {domain: had[domain] for domain in begin.unknown_domains}
             self._was_here = self._is_before_position()
@@ -200,7 +202,7 @@ class DumpSession:
         following = state.file(self.file + 1)
         return self._made.has_rotated and following is not None and not following.cut_position
 
-    def enter(
+    def enter_next_file(
         self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
     ) -> list[GeneratedEvent]:
         """Move the dump on to the next file, and return the artificial events for the change.
@@ -260,7 +262,7 @@ class DumpSession:
         )
 
     def _set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
-        self._made.describe(start, format_description)
+        self._made.set_format_description(start, format_description)
         self._adapts = self._made.is_mariadb and self._adapter.is_needed
         # With a table filter, `FilteredOutput` replaces unsupported MariaDB events itself, after
         # filtering.
@@ -268,17 +270,19 @@ class DumpSession:
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
-    def error_for_same_server_id(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
+    def error_for_same_server_id(
+        self, row: IndexedBatchMetadata, *, is_new: bool
+    ) -> DumpRefusedError | None:
         """Return an error if the replica would silently skip transactions of this index row because
         they carry the replica's own server id; see `same_server`.
         """
         if not self._shares_id or not would_skip_as_own_events(
-            row.row, self._request, is_new=is_new
+            row.batch_row, self._request, is_new=is_new
         ):
             return None
         return refused(errors.same_server_id_error(self._request.server_id, self._made.file_name))
 
-    def may_end_in_row(self, row: Row, *, is_new: bool) -> bool:
+    def may_end_in_row(self, row: IndexedBatchMetadata, *, is_new: bool) -> bool:
         """Return whether the dump may end within the batch of events that `row` describes, either
         with an error or because a MariaDB replica reaches its START SLAVE UNTIL position.
         """
@@ -287,13 +291,13 @@ class DumpSession:
             (
                 until is not None
                 and bool(until.ahead)
-                and until.is_in(decode_cached_gtid_set(row.row.gtids))
+                and until.is_target_reached_in(decode_cached_gtid_set(row.batch_row.gtids))
             )
             or self.unknown_domain_in(row) is not None
             or self.error_for_same_server_id(row, is_new=is_new) is not None
         )
 
-    def note_file(self, file: FileRow, state: ServedState) -> None:
+    def update_gtid_positions_for_file(self, file: FileRow, state: ServedState) -> None:
         """Record which of a MariaDB replica's start and stop GTIDs precede the binlog file `file`.
         Call this before the dump starts in that file or moves on to it.
         """
@@ -301,27 +305,27 @@ class DumpSession:
         if window is not None and any(place.ahead for place in window.places):
             before = decode_cached_gtid_set(state.previous_gtids(file))
             for place in window.places:
-                place.begin_file(before, mariadb_position_at_end(before, file.fallen))
+                place.advance_to_file_start(before, mariadb_position_at_end(before, file.fallen))
 
-    def needs_transaction_order(self, row: Row) -> bool:
+    def needs_transaction_order(self, row: IndexedBatchMetadata) -> bool:
         """Return whether the MariaDB replica's start or stop GTID lies among the transactions of
         this index row. The caller must then read the row's events and call
         `record_transaction_order`.
         """
         window = self._window
         return window is not None and any(
-            place.ahead and place.is_in(decode_cached_gtid_set(row.row.gtids))
+            place.ahead and place.is_target_reached_in(decode_cached_gtid_set(row.batch_row.gtids))
             for place in window.places
         )
 
-    def record_transaction_order(self, row: Row, batch: ServedBatch) -> None:
+    def record_transaction_order(self, row: IndexedBatchMetadata, batch: ServedBatch) -> None:
         """Locate the MariaDB replica's start and stop GTIDs among the committed transactions of
         this index row, because the order decides which transactions are skipped.
         """
         assert self._window is not None
         self._inspected = None
         for place in self._window.places:
-            place.read(batch.list_gtid_ranges_before(row.row.packets))
+            place.advance_over_transactions(batch.list_gtid_ranges_before(row.batch_row.packets))
 
     def _is_before_position(self) -> bool:
         """Return whether the dump has yet to reach the MariaDB replica's position in some
@@ -330,13 +334,13 @@ class DumpSession:
         window = self._window
         return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
 
-    def unknown_domain_in(self, row: Row) -> int | None:
+    def unknown_domain_in(self, row: IndexedBatchMetadata) -> int | None:
         """Return a MariaDB replication domain that is part of the replica's GTID position and
         appears in the relay's log for the first time in this batch of events, or None. The
         replica's GTID in that domain must then be checked with `check_domain`.
         """
         if self._unknown_domains:
-            for uuid in decode_cached_gtid_set(row.row.gtids).uuids():
+            for uuid in decode_cached_gtid_set(row.batch_row.gtids).uuids():
                 if (
                     is_mariadb_key(uuid)
                     and split_domain_server_key(uuid)[0] in self._unknown_domains
@@ -353,7 +357,7 @@ class DumpSession:
         if refusal is not None:
             raise refused(refusal)
 
-    def skips(self, row: Row, first: int, file: FileRow) -> bool:
+    def skip_row_if_not_needed(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> bool:
         """Skip the batch of events that `row` describes, from packet `first` on, if the replica
         already has all of its transactions. Return whether the batch was skipped.
 
@@ -362,32 +366,37 @@ class DumpSession:
         """
         if self._excluded is None or row.index >= file.last_index:
             return False
-        if not self._skipping and (first or row.row.first_transaction):
+        if not self._skipping and (first or row.batch_row.first_transaction):
             return False
-        gtids = decode_cached_gtid_set(row.row.gtids)
+        gtids = decode_cached_gtid_set(row.batch_row.gtids)
         if gtids:
             if not self._has_skipped_gtids(row) or not self._excluded.contains(gtids):
                 return False
-        elif row.row.first_transaction < row.row.packets:
+        elif row.batch_row.first_transaction < row.batch_row.packets:
             return False  # Anonymous transactions are in no GTID set, so they are never skipped.
-        self._move_to_row(row.row, first, file)
+        self._move_to_row(row.batch_row, first, file)
         self._skipping = True
         self._owes_heartbeat = True
-        self.position = row.row.end_position
+        self.position = row.batch_row.end_position
         return True
 
-    def pieces(
-        self, row: Row, batch: ServedBatch, first: int, file: FileRow, state: ServedState
-    ) -> list[Piece]:
+    def select_pieces_to_send(
+        self,
+        row: IndexedBatchMetadata,
+        batch: ServedBatch,
+        first: int,
+        file: FileRow,
+        state: ServedState,
+    ) -> list[DumpOutputPiece]:
         """Decide what the replica is sent for one batch of binlog events, from packet `first` on.
         Return the ranges of stored packets that the replica lacks, together with the artificial
         events that must go between them.
         """
-        last = row.row.packets
+        last = row.batch_row.packets
         assert 0 <= first < last <= batch.count
-        assert row.row.file == self.file
-        self._move_to_row(row.row, first, file)
-        pieces: list[Piece] = []
+        assert row.batch_row.file == self.file
+        self._move_to_row(row.batch_row, first, file)
+        pieces: list[DumpOutputPiece] = []
         for start, end, send in self._split_by_skipped_gtids(row, batch, first, last):
             if not send:
                 self._skipping = self._owes_heartbeat = True
@@ -397,18 +406,22 @@ class DumpSession:
                 self.position = batch.position_of(start)
                 pieces += self.events_after_skip()
             pieces.append(StoredPackets(first=start, last=end))
-        self.position = row.row.end_position
+        self.position = row.batch_row.end_position
         if batch.event_type(last - 1) == EventType.ROTATE:
             self._forward_rotate_event(pieces, batch, last - 1, file, state)
         if (
-            row.row.start_position == FIRST_EVENT_POSITION
+            row.batch_row.start_position == FIRST_EVENT_POSITION
             and not first
             and self._has_seen_description(batch)
         ):
             pieces = self._replace_format_description(pieces, batch)
         if self._emptier is not None:
-            pieces = self._emptier.emptied(pieces, batch, crc=self._made.crc)
-        return self._adapter.adapted(pieces, batch, crc=self._made.crc) if self._adapts else pieces
+            pieces = self._emptier.empty_omitted_transactions(pieces, batch, crc=self._made.crc)
+        return (
+            self._adapter.adapt_unsupported_events(pieces, batch, crc=self._made.crc)
+            if self._adapts
+            else pieces
+        )
 
     def _has_seen_description(self, batch: ServedBatch) -> bool:
         """Return whether the client has received the FORMAT_DESCRIPTION of this batch before.
@@ -417,15 +430,17 @@ class DumpSession:
         file.
         """
         had = self._request.gtid_set
-        if self._was_here or not isinstance(had, Position):
+        if self._was_here or not isinstance(had, MariadbGtidPosition):
             return self._was_here
         if batch.count < 2 or batch.event_type(1) != EventType.GTID_LIST:
             return False
         before = decode_gtid_list(batch.event(1), crc_bytes=CRC_BYTES if self._made.crc else 0)
         known = {each: end for each, end in had.last.items() if each not in self._unknown_domains}
-        return not Position.of(before).covers(Position(known))
+        return not MariadbGtidPosition.from_gtid_set(before).covers(MariadbGtidPosition(known))
 
-    def _replace_format_description(self, pieces: list[Piece], batch: ServedBatch) -> list[Piece]:
+    def _replace_format_description(
+        self, pieces: list[DumpOutputPiece], batch: ServedBatch
+    ) -> list[DumpOutputPiece]:
         """Replace the FORMAT_DESCRIPTION in `pieces` by one that does not signal a source restart.
 
         Otherwise the replica would drop temporary tables that it still needs. A MySQL source does
@@ -439,14 +454,14 @@ class DumpSession:
         rest = [StoredPackets(first=1, last=head.last)] if head.last > 1 else []
         return [GeneratedEvent(event=made), *rest, *pieces[1:]]
 
-    def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
+    def can_send_row_unchanged(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> bool:
         """Return whether the replica can be sent the whole batch of events that `row` describes,
         exactly as it is stored on disk.
 
         The batch then need not be read into memory; call `advance_past_row` after sending it. The
         result is False for the last batch of a binlog file, which may end with a ROTATE.
         """
-        each = row.row
+        each = row.batch_row
         if first or not each.HasField("first_sequence") or row.index >= file.last_index:
             return False
         if self._adapts or self._emptier is not None:
@@ -457,7 +472,7 @@ class DumpSession:
             return False
         return not self._has_skipped_gtids(row)
 
-    def _has_skipped_gtids(self, row: Row) -> bool:
+    def _has_skipped_gtids(self, row: IndexedBatchMetadata) -> bool:
         """Return whether any of the row's transactions is to be skipped. The last result is
         cached.
         """
@@ -465,17 +480,17 @@ class DumpSession:
             self._inspected = row
             excluded = self._excluded
             self._met = excluded is not None and excluded.meets(
-                decode_cached_gtid_set(row.row.gtids)
+                decode_cached_gtid_set(row.batch_row.gtids)
             )
         return self._met
 
-    def advance_past_row(self, row: Row) -> None:
+    def advance_past_row(self, row: IndexedBatchMetadata) -> None:
         """Move the dump's binlog position to the end of a batch of events that was sent
         completely.
         """
-        self.position = row.row.end_position
+        self.position = row.batch_row.end_position
 
-    def heartbeats_to_align(self, row: Row, file: FileRow, sequence: int) -> int:
+    def heartbeats_to_align(self, row: IndexedBatchMetadata, file: FileRow, sequence: int) -> int:
         """Return how many heartbeats must be sent first so that the batch's stored packets have the
         MySQL sequence numbers that the replica expects, and can be sent unchanged.
 
@@ -483,7 +498,7 @@ class DumpSession:
         allowed: only a replica that asked for heartbeats gets them, and only if enough of the
         binlog file follows.
         """
-        missing = (row.row.first_sequence - sequence) & 0xFF
+        missing = (row.batch_row.first_sequence - sequence) & 0xFF
         asked_for = bool(self._request.heartbeat_period_s)
         fits_heartbeat = (
             self._made.uses_heartbeat_v2 or file.end_position <= HEARTBEAT_V1_POSITION_MAX
@@ -499,7 +514,7 @@ class DumpSession:
             return 0
         return missing
 
-    def beats(self, count: int) -> list[GeneratedEvent]:
+    def build_alignment_heartbeats(self, count: int) -> list[GeneratedEvent]:
         """Build `count` heartbeats at the current position, which must be between transactions.
         They advance the packet sequence number until it matches the stored packets, which can then
         be sent unchanged.
@@ -507,23 +522,25 @@ class DumpSession:
         self._phased = self.file, self.position
         return [self.heartbeat()] * count
 
-    def parts_with_heartbeats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
+    def parts_with_heartbeats(
+        self, row: IndexedBatchMetadata, batch: ServedBatch, count: int
+    ) -> list[DumpOutputPiece]:
         """Return all stored packets of the batch, with `count` heartbeats inserted before the first
         transaction that starts in the batch. The heartbeats make the later packets' stored sequence
         numbers correct; see `heartbeats_to_align`.
         """
-        last, end = row.row.packets, row.row.end_position
+        last, end = row.batch_row.packets, row.batch_row.end_position
         starts = batch.transaction_packets
         if not count or not len(starts):
             self.position = end
             return [StoredPackets(first=0, last=last)]
         start = int(starts[0])
         self.position = batch.position_of(start)
-        beats = self.beats(count)
+        beats = self.build_alignment_heartbeats(count)
         self.position = end
         return [StoredPackets(first=0, last=start), *beats, StoredPackets(first=start, last=last)]
 
-    def can_use_shared_packets(self, visible: VisibleEnd) -> bool:
+    def can_use_shared_packets(self, visible: ReadableBinlogEnd) -> bool:
         """Return whether this replica can be sent the same new packets as all other caught-up
         replicas. The replica must have received everything up to the end of the log (`visible`),
         and must need no checks of its own on later events.
@@ -532,7 +549,7 @@ class DumpSession:
         inspects = self._shares_id or self._request.until or self._emptier is not None
         return is_there and not self._owes_heartbeat and not inspects
 
-    def take(self, packets: NextPackets) -> SharedPackets | None:
+    def take(self, packets: NewlyCommittedPackets) -> SharedPackets | None:
         """Advance the dump's position past newly committed packets that were prepared for all
         caught-up replicas, and return the packets without the MariaDB events that this replica does
         not know.
@@ -544,8 +561,8 @@ class DumpSession:
             return None
         if self._excluded is not None:
             unknown = self._unknown_domains
-            for uuid, tag, first, last in packets.runs:
-                if uuid and self._excluded.overlaps_run(uuid, tag, first, last):
+            for uuid, tag, first, last in packets.gtid_ranges:
+                if uuid and self._excluded.overlaps_range(uuid, tag, first, last):
                     return None
                 if unknown and is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] in unknown:
                     return None
@@ -554,24 +571,24 @@ class DumpSession:
         if not self._adapts:
             return packets.stored
         request = self._request
-        return packets.stored.adapted(
+        return packets.stored.adapt_for_mariadb_client(
             request.mariadb_capability, annotate=request.wants_annotations, crc=self._made.crc
         )
 
     def _split_by_skipped_gtids(
-        self, row: Row, batch: ServedBatch, first: int, last: int
+        self, row: IndexedBatchMetadata, batch: ServedBatch, first: int, last: int
     ) -> list[tuple[int, int, bool]]:
         excluded = self._excluded
         if excluded is None:
             return [(first, last, True)]
-        follows = self._skipping and (first or row.row.first_transaction)
+        follows = self._skipping and (first or row.batch_row.first_transaction)
         if not follows and not self._has_skipped_gtids(row):
             return [(first, last, True)]
-        return batch.cut(first, last, excluded, skipping=self._skipping)
+        return batch.split_into_send_and_skip_ranges(first, last, excluded, skipping=self._skipping)
 
     def _forward_rotate_event(
         self,
-        pieces: list[Piece],
+        pieces: list[DumpOutputPiece],
         batch: ServedBatch,
         packet: int,
         file: FileRow,
@@ -581,7 +598,7 @@ class DumpSession:
         event = batch.event(packet)
         crc_bytes = CRC_BYTES if self._made.crc else 0
         rotate = Rotate.decode(event, crc_bytes=crc_bytes)
-        served_name = self._made.announced(
+        served_name = self._made.next_file_name_for_client(
             file, state.get_next_served_file_name(file, rotate.file_name)
         )
         is_sent = (
@@ -627,7 +644,7 @@ class DumpSession:
         """Whether the last event was skipped, so that a heartbeat may be sent now."""
         return self._skipping
 
-    def at_end(self, visible: VisibleEnd) -> list[GeneratedEvent]:
+    def events_at_end_of_log(self, visible: ReadableBinlogEnd) -> list[GeneratedEvent]:
         """Return the events for the end of the log: a heartbeat if the last events were skipped."""
         if visible.file != self.file:
             return []
@@ -657,7 +674,7 @@ class DumpSession:
         if not self._owes_heartbeat:
             return []
         self._owes_heartbeat = False
-        if isinstance(self._request.gtid_set, Position) and not self._made.has_rotated:
+        if isinstance(self._request.gtid_set, MariadbGtidPosition) and not self._made.has_rotated:
             # After skipped events MariaDB sends the position and the replica's GTIDs there.
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
         if self._request.sums_event_lengths and not self._made.has_rotated:

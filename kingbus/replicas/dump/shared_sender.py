@@ -19,11 +19,15 @@ from typing import Final, Protocol
 import trio
 
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row, ServedState
-from kingbus.replicas.dump.next_packets import NextPackets, next_packets, prepare_newest_packets
+from kingbus.relay.served_rows import IndexedBatchMetadata, ServedState
+from kingbus.replicas.dump.next_packets import (
+    NewlyCommittedPackets,
+    next_packets,
+    prepare_newest_packets,
+)
 from kingbus.replicas.dump.output import ACK_REQUEST_SECONDS
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.steady_batches import SteadyBatch
+from kingbus.state.changes import ReadableBinlogEnd
+from kingbus.state.steady_batches import AppliedEventBatch
 
 LAG_INDEX_ROWS_MAX: Final = 256
 """A replica that is more than this many batches of events behind is no longer served together with
@@ -41,15 +45,15 @@ own pass over all dumps. No heartbeat is sent before half of its period has pass
 """
 
 
-class NewestLog(Protocol):
+class RecentLogInMemory(Protocol):
     """The newest part of the applied log, which is in memory. See `channel_log.ChannelLog`."""
 
     @property
     def state(self) -> ServedState: ...
     async def wait_to_send(
-        self, visible: VisibleEnd, send_steady: Callable[[SteadyBatch], bool]
+        self, visible: ReadableBinlogEnd, send_steady: Callable[[AppliedEventBatch], bool]
     ) -> None: ...
-    def recent_rows(self, after_index: int, limit: int) -> list[Row] | None: ...
+    def recent_rows(self, after_index: int, limit: int) -> list[IndexedBatchMetadata] | None: ...
     def recent_batch(self, index: int) -> ServedBatch | None: ...
 
 
@@ -61,7 +65,7 @@ class WaitingDump(Protocol):
     """
 
     @property
-    def place(self) -> VisibleEnd: ...
+    def place(self) -> ReadableBinlogEnd: ...
 
     @property
     def next_heartbeat_time(self) -> float:
@@ -73,7 +77,7 @@ class WaitingDump(Protocol):
         """Seconds from the last packet to a heartbeat; infinite without heartbeats."""
         ...
 
-    def take(self, packets: NextPackets) -> bool:
+    def take(self, packets: NewlyCommittedPackets) -> bool:
         """Send the packets that follow the dump's position."""
         ...
 
@@ -92,7 +96,7 @@ class _WaitingDumpEntry:
 class SharedSender:
     """Serves one channel's waiting dumps on this node. Start `run` before any dump calls `wait`."""
 
-    def __init__(self, log: NewestLog) -> None:
+    def __init__(self, log: RecentLogInMemory) -> None:
         self._log = log
         self._waiting: dict[_WaitingDumpEntry, None] = {}
         self._beats_at = math.inf  # No waiting dump needs a heartbeat before this time.
@@ -144,7 +148,7 @@ class SharedSender:
             raise waiting.failure
 
     def _send_missed_packets(self, dump: WaitingDump) -> bool:
-        packets = self._next(dump.place)
+        packets = self._prepare_packets_after(dump.place)
         return packets is not None and dump.take(packets)
 
     def _schedule_heartbeat_check(self, due: float) -> None:
@@ -183,7 +187,7 @@ class SharedSender:
         del self._waiting[waiting]
         trio.lowlevel.reschedule(waiting.task)
 
-    def _send_newest_batch(self, newest: SteadyBatch) -> bool:
+    def _send_newest_batch(self, newest: AppliedEventBatch) -> bool:
         """Send the log up to the end of the newest batch to all waiting dumps, without waiting.
 
         Return False, with nothing sent, if that would exceed DUMPS_PER_ROUND or BYTES_PER_ROUND.
@@ -200,7 +204,7 @@ class SharedSender:
             # batch of events. That happens if several batches were committed together.
             if each.dump.place is not place:
                 place = each.dump.place
-                packets = self._next(place)
+                packets = self._prepare_packets_after(place)
             try:
                 if packets is not None and each.dump.take(packets):
                     continue
@@ -210,11 +214,11 @@ class SharedSender:
         self._schedule_ack_requests()
         return True
 
-    async def _send_new_packets(self, visible: VisibleEnd) -> None:
+    async def _send_new_packets(self, visible: ReadableBinlogEnd) -> None:
         """Send the new packets to every waiting dump that has not yet reached the log position
         `visible`.
         """
-        prepared: dict[VisibleEnd, NextPackets | None] = {}
+        prepared: dict[ReadableBinlogEnd, NewlyCommittedPackets | None] = {}
         place, packets = visible, None
 
         def take(dump: WaitingDump) -> bool:
@@ -224,7 +228,7 @@ class SharedSender:
             if dump.place is not place:
                 place = dump.place
                 if place not in prepared:
-                    prepared[place] = self._next(place)
+                    prepared[place] = self._prepare_packets_after(place)
                 packets = prepared[place]
             if packets is None:
                 return False
@@ -235,7 +239,7 @@ class SharedSender:
             await self._serve_each_dump(behind, take)
             self._schedule_ack_requests()
 
-    def _next(self, place: VisibleEnd) -> NextPackets | None:
+    def _prepare_packets_after(self, place: ReadableBinlogEnd) -> NewlyCommittedPackets | None:
         rows = self._log.recent_rows(place.index - 1, LAG_INDEX_ROWS_MAX)
         return next_packets(place, self._log.state.visible, rows or (), self._log.recent_batch)
 

@@ -29,13 +29,13 @@ class SourceReport:
     """Whether the relay has a source from which the transactions of a replica that is ahead could
     still arrive. If False, such a replica is refused.
     """
-    coming: GtidSet | None = None
+    gtids_still_to_receive: GtidSet | None = None
     """The GTIDs that the source has and the relay lacked; None if the source did not answer."""
     clock: int | None = None
     """The time by the source's clock."""
     primary_id: int | None = None
     """The source's server id, if it has answered and is not read-only."""
-    primary_uuid: str | None = None
+    writable_source_uuid: str | None = None
     is_receiving: bool = False
     quiet_seconds: float | None = None
     """How long ago the source last told the receiver that it had nothing more."""
@@ -62,7 +62,7 @@ class SourceReports:
         self._asked_at = float("-inf")
         self._wanted = trio.Event()
 
-    def since(self, moment: float, *, age_max: float) -> SourceReport | None:
+    def request_report_since(self, moment: float, *, age_max: float) -> SourceReport | None:
         """Return the cached report of the source's state if it was requested after the time
         `moment`, or else None.
 

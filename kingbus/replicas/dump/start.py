@@ -8,14 +8,19 @@ from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.gap_stops import error_for_file_in_gap, error_for_start_at_gap
-from kingbus.replicas.dump.mariadb_start import fit
-from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
+from kingbus.replicas.dump.mariadb_start import check_gtid_start_position
+from kingbus.replicas.dump.request import (
+    DumpRefusedError,
+    DumpRequest,
+    ReplicaAheadOfNodeError,
+    refused,
+)
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.gaps import purged_before_first_file
 
@@ -42,7 +47,7 @@ class DumpStart:
 
     file: FileRow
     position: int
-    counted: int = 0
+    gap_corrected_position: int = 0
     """An alternative start position, or 0, which is used if no event starts at `position`. A
     replica that computes its position from event lengths reports too low a position after a part of
     the file that the relay never received; see `_position_across_gaps`.
@@ -64,7 +69,7 @@ def decide_dump_start(
         return WaitForFirstFile()
     try:
         return _find_dump_start(request, state)
-    except PerhapsBehindError as behind:
+    except ReplicaAheadOfNodeError as behind:
         if caught_up:
             raise behind.refusal from None
         return ReplicaAhead(refusal=behind.refusal, extra=behind.extra)
@@ -73,7 +78,7 @@ def decide_dump_start(
 def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
     file: FileRow | None = state.files[0]
     unknown_domains: frozenset[int] = frozenset()
-    had = request.gtids_to_skip(state.given_up)
+    had = request.gtids_to_skip(state.accepted_lost_gtids)
     if request.file_name:
         file = state.find_file_by_name(request.file_name)
         if file and request.rising_names:
@@ -83,18 +88,22 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
             # this relay gave out.
             if own := names.ordinal(request.file_name):
                 file = state.file(own)
-            elif had is None and names.is_ambiguous(file):
-                raise refused(errors.ambiguous_file_name_error(file.served_name, names.of(file)))
+            elif had is None and names.is_served_name_ambiguous(file):
+                raise refused(
+                    errors.ambiguous_file_name_error(
+                        file.served_name, names.get_renumbered_name(file)
+                    )
+                )
         if file is None and (at_gap := error_for_file_in_gap(request, state)):
             raise at_gap
-    elif isinstance(request.gtid_set, Position):
-        fitting = fit(request.gtid_set, request, state)
+    elif isinstance(request.gtid_set, MariadbGtidPosition):
+        fitting = check_gtid_start_position(request.gtid_set, request, state)
         file, unknown_domains = fitting.file, fitting.unknown_domains
     elif isinstance(had, GtidSet):
         _check_replica_gtid_set(state, had)
         file = state.find_start_file_for_gtids(had)
     if file is None:
-        raise PerhapsBehindError(errors.unknown_dump_file())
+        raise ReplicaAheadOfNodeError(errors.unknown_dump_file())
     if request.position < FIRST_EVENT_POSITION:
         raise refused(errors.position_before_first_event())
     if at_gap := error_for_start_at_gap(request, had, file, state):
@@ -105,7 +114,7 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
         return DumpStart(file=file, position=file.cut_position, unknown_domains=unknown_domains)
     if request.position > file.end_position:
         error = errors.position_past_end_error()
-        raise refused(error) if file.closed else PerhapsBehindError(error)
+        raise refused(error) if file.closed else ReplicaAheadOfNodeError(error)
     counted = _position_across_gaps(request, file)
     # Apply the corrected position only if the relay serves the file under a name of its own. Under
     # the source's name, a replica may have read the file directly from the source, and then its
@@ -115,7 +124,10 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
     if refusal is not None and not certain:
         raise refusal
     return DumpStart(
-        file=file, position=request.position, counted=certain, unknown_domains=unknown_domains
+        file=file,
+        position=request.position,
+        gap_corrected_position=certain,
+        unknown_domains=unknown_domains,
     )
 
 
@@ -128,7 +140,8 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
     if request.rising_names is None or request.is_server:
         raise refused(errors.unknown_dump_file())
     text = (
-        f"{request.rising_names().of(file)} is purged up to position {file.cut_position}. "
+        f"{request.rising_names().get_renumbered_name(file)} is "
+        f"purged up to position {file.cut_position}. "
         "Take a new snapshot, or start at that position to go without the changes before it"
     )
     refusal = refused(errors.fatal_dump_error(text))
@@ -142,8 +155,8 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
 
 
 def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
-    """Check a MySQL replica's GTID set before its dump starts. Raises PerhapsBehindError if the
-    replica has transactions that the relay lacks, and DumpRefusedError if it needs purged
+    """Check a MySQL replica's GTID set before its dump starts. Raises ReplicaAheadOfNodeError if
+    the replica has transactions that the relay lacks, and DumpRefusedError if it needs purged
     transactions.
 
     Only GTIDs of the relay's past and present sources count as extra, since a replica also reports
@@ -153,9 +166,9 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
     if config is not None and config.mode == "position":
         # The caller replaces this error by an error that names the source's real gtid_mode.
         raise refused(errors.gtid_mode_not_on("OFF"))
-    extra = gtids.only(source_uuids(state)).subtract(state.executed)
+    extra = gtids.filter_by_uuids(source_uuids(state)).subtract(state.executed)
     if extra:
-        raise PerhapsBehindError(errors.replica_has_more_gtids_error(str(extra)), extra)
+        raise ReplicaAheadOfNodeError(errors.replica_has_more_gtids_error(str(extra)), extra)
     missing = state.purged.subtract(gtids)
     # Refuse the replica now only if it needs transactions from before the oldest stored file. If it
     # only lacks transactions that the relay never received (a later gap), serve it up to that gap.

@@ -15,15 +15,15 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import (
+    IndexedBatchMetadata,
     PurgedWhileReadingError,
     ReadableBinlog,
-    Row,
     decode_cached_gtid_set,
 )
 from kingbus.replicas.dump.head_start import (
@@ -49,8 +49,8 @@ from kingbus.replicas.dump.start import (
     WaitForFirstFile,
     error_for_position_in_gap,
 )
-from kingbus.sql.replica_status import ReceiverRow
-from kingbus.state.changes import VisibleEnd
+from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.state.changes import ReadableBinlogEnd
 
 CATCH_UP_SECONDS_MAX: Final = 30.0
 """Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
@@ -98,7 +98,7 @@ class KnowsReceiver(Protocol):
     source.
     """
 
-    async def receiver(self) -> ReceiverRow | None:
+    async def receiver(self) -> ReplicaStatusValues | None:
         """Return the status of the leader's receiver, or None if there is no source."""
         ...
 
@@ -136,7 +136,9 @@ class StartSearch:
         self._give_up_at = math.inf
         self._is_held = False
 
-    async def wait(self, node: ClusterReads | None, seconds_max: float) -> DumpStart | None:
+    async def wait_for_start_position(
+        self, node: ClusterReads | None, seconds_max: float
+    ) -> DumpStart | None:
         """Wait until the replica's request can be served, and return the binlog file and position
         to start at. Return None if the relay has no binlog file yet and the client asked not to
         block.
@@ -148,14 +150,14 @@ class StartSearch:
         while True:
             visible = self._relay.state.visible
             out_of_time = trio.current_time() >= self._give_up_at
-            match await self._start(caught_up=node is None):
+            match await self._decide_start_position(caught_up=node is None):
                 case DumpStart() as begin:
                     refusal = await self._error_if_same_as_source()
                     if refusal is None:
                         await self._verify_arrived_transactions(begin)
                         if node is not None and self._request.non_blocking and not is_current:
                             await _learn_last_commit(node)
-                        return await self._settled(begin)
+                        return await self._choose_valid_start_position(begin)
                     if (
                         node is None
                         or out_of_time
@@ -192,7 +194,7 @@ class StartSearch:
         state, now = self._relay.state, trio.current_time()
         self._head_start = self._head_start or AheadReplicaTracker(state, self._arrived)
         self._extra, self._seen_index = behind.extra, state.visible.index
-        report = self._reports.since(
+        report = self._reports.request_report_since(
             self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
         )
         if report is None:
@@ -221,7 +223,7 @@ class StartSearch:
             return math.inf
         return self._out.sent_at + max(period, POLL_INTERVAL_RANGE_SECONDS[0])
 
-    async def _keep_replica_waiting(self, visible: VisibleEnd) -> None:
+    async def _keep_replica_waiting(self, visible: ReadableBinlogEnd) -> None:
         """Keep the replica waiting until the log has grown or the next check is due."""
         self._progress.state = WAITING_FOR_SOURCE
         await self._keep_alive()
@@ -240,9 +242,13 @@ class StartSearch:
             if not description:
                 description = (await self._relay.read_start(file)).event(0)
             names = request.rising_names
-            name = request.file_name or (file.served_name if names is None else names().of(file))
+            name = request.file_name or (
+                file.served_name if names is None else names().get_renumbered_name(file)
+            )
             position = request.position if request.file_name else FIRST_EVENT_POSITION
-            self._out.add(self.session.hold(name, position, file, description))
+            self._out.add(
+                self.session.build_events_for_waiting_client(name, position, file, description)
+            )
             self._is_held = True
         await self._out.send([self.session.heartbeat()] if self.session.can_send_heartbeat else [])
 
@@ -261,7 +267,7 @@ class StartSearch:
             # A renumbered file name already identifies the source that wrote the file, so such a
             # name needs no check.
             names_epoch = self._request.file_name != begin.file.served_name
-            if not names_epoch and head_start.is_of_other_source(begin.file):
+            if not names_epoch and head_start.is_file_from_other_source(begin.file):
                 raise refused(errors.replica_diverged_error(what))
         else:
             what, written = f"'{extra}'", await self._last_timestamp_of_gtids(extra)
@@ -272,7 +278,7 @@ class StartSearch:
             return
         if head_start.arrived_at_source is None:
             head_start.record_source_clock(await self._wait_for_source_report() or self._own_clock)
-        if head_start.is_later(written):
+        if head_start.is_after_replica_connected(written):
             raise refused(errors.replica_diverged_error(what))
 
     async def _wait_for_source_report(self) -> SourceReport | None:
@@ -282,15 +288,19 @@ class StartSearch:
         assert self._reports is not None
         with trio.move_on_after(REPORT_WAIT_SECONDS_MAX):
             while True:
-                report = self._reports.since(
+                report = self._reports.request_report_since(
                     self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
                 )
-                if report is not None and (report.coming is not None or not report.has_source):
+                if report is not None and (
+                    report.gtids_still_to_receive is not None or not report.has_source
+                ):
                     return report if report.has_source else None
                 await trio.sleep(POLL_INTERVAL_RANGE_SECONDS[0])
         return None
 
-    async def _start(self, *, caught_up: bool) -> DumpStart | ReplicaAhead | WaitForFirstFile:
+    async def _decide_start_position(
+        self, *, caught_up: bool
+    ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
         """Decide where the replica's dump starts, or that it must wait. Unlike `DumpSession.start`,
         this also takes into account what the source server has.
 
@@ -301,19 +311,19 @@ class StartSearch:
         had = self._request.gtid_set
         if had is None and isinstance(found, ReplicaAhead):
             return self._start_after_skipped_range() or found
-        if self._reports is None or not isinstance(had, Position):
+        if self._reports is None or not isinstance(had, MariadbGtidPosition):
             return found
         if not isinstance(found, DumpStart) or not found.unknown_domains:
             return found
         report = await self._wait_for_source_report()
         found = self.session.start(self._relay.state, caught_up=caught_up)
-        if report is not None and report.coming and isinstance(found, DumpStart):
+        if report is not None and report.gtids_still_to_receive and isinstance(found, DumpStart):
             for domain in sorted(found.unknown_domains):
-                gtid = str(Position({domain: had.last[domain]}))
+                gtid = str(MariadbGtidPosition({domain: had.last[domain]}))
                 server, sequence = had.last[domain]
                 extra = GtidSet()
                 extra.add(make_domain_server_key(domain, server), "", sequence, sequence)
-                if report.coming.contains(extra):
+                if report.gtids_still_to_receive.contains(extra):
                     return ReplicaAhead(
                         refusal=refused(errors.mariadb_gtid_not_in_log_error(gtid)), extra=extra
                     )
@@ -340,13 +350,17 @@ class StartSearch:
         """Return the event timestamp of the last transaction in `gtids` that the relay has received
         since the waiting replica was last checked, or 0 if there is none.
         """
-        last: Row | None = None
+        last: IndexedBatchMetadata | None = None
         after, end = self._seen_index - 1, self._relay.state.visible.index
         while after < end and (
             rows := await self._relay.read_rows(after, INDEX_ROWS_PER_READ, join_after=after)
         ):
             last = next(
-                (row for row in rows[::-1] if gtids.meets(decode_cached_gtid_set(row.row.gtids))),
+                (
+                    row
+                    for row in rows[::-1]
+                    if gtids.meets(decode_cached_gtid_set(row.batch_row.gtids))
+                ),
                 last,
             )
             after = rows[-1].index
@@ -372,16 +386,16 @@ class StartSearch:
         """
         if self._reports is None:
             return True
-        report = self._reports.since(
+        report = self._reports.request_report_since(
             self._arrived, age_max=self._backoff_seconds(REPORT_INTERVAL_RANGE_SECONDS)
         )
         return report is not None and (
             not report.has_source
             or report.primary_id == self._request.server_id
-            or report.primary_uuid == self._request.replica_uuid
+            or report.writable_source_uuid == self._request.replica_uuid
         )
 
-    async def _settled(self, begin: DumpStart) -> DumpStart:
+    async def _choose_valid_start_position(self, begin: DumpStart) -> DumpStart:
         """Return a start position at which an event really begins: the position that the replica
         requested, or else that position corrected for parts of the file that the relay never
         received (`begin.counted`).
@@ -389,10 +403,12 @@ class StartSearch:
         Raises DumpRefusedError if neither fits and the requested position lies in such a missing
         part.
         """
-        if not begin.counted or await self._is_event_start(begin.file, begin.position):
+        if not begin.gap_corrected_position or await self._is_event_start(
+            begin.file, begin.position
+        ):
             return begin
-        if await self._is_event_start(begin.file, begin.counted):
-            return replace(begin, position=begin.counted)
+        if await self._is_event_start(begin.file, begin.gap_corrected_position):
+            return replace(begin, position=begin.gap_corrected_position)
         refusal = error_for_position_in_gap(begin.file, begin.position)
         if refusal is not None:
             raise refusal
@@ -404,8 +420,8 @@ class StartSearch:
             row = await self._relay.find_row(file, position)
             if row is None:
                 return False
-            if position >= row.row.end_position:
-                return position in {row.row.end_position, *(gap.end for gap in file.gaps)}
+            if position >= row.batch_row.end_position:
+                return position in {row.batch_row.end_position, *(gap.end for gap in file.gaps)}
             batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
             return False  # The file was purged meanwhile, which the dump itself will report.

@@ -3,19 +3,23 @@
 from kingbus.binlog.gtid import format_gtid
 from kingbus.binlog.mariadb_gtid import is_mariadb_key
 from kingbus.filtering import kinds
-from kingbus.filtering.outbox import NeedsGtidsError, UnfilterableError, WrongTablesError
+from kingbus.filtering.outbox import (
+    FilterRequiresGtidsError,
+    TableListMustChangeError,
+    UnfilterableError,
+)
 from kingbus.filtering.refusals import format_filter_refusal
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, ReadableBinlog, Row
+from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, ReadableBinlog
 from kingbus.replicas.dump.request import DumpRefusedError, refused
 
 _INDEX_ROWS_PER_READ = 256
 
 
 async def find_transaction_start(
-    relay: ReadableBinlog, file: FileRow, row: Row, position: int
+    relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata, position: int
 ) -> tuple[int, int, int] | None:
     """Find the start of the transaction that contains the binlog `position`, and return its Raft
     log index, packet number and binlog position.
@@ -29,48 +33,52 @@ async def find_transaction_start(
         is_of_file = kinds.KIND_OF_EVENT_TYPE[batch.event_type(packet)] == kinds.FILE
         if is_of_file or packet in batch.transaction_packets:
             return None
-    elif position >= row.row.end_position and not _ends_in_transaction(row, batch):
+    elif position >= row.batch_row.end_position and not _ends_in_transaction(row, batch):
         return None
     while True:
-        if row.row.first_transaction < row.row.packets:
+        if row.batch_row.first_transaction < row.batch_row.packets:
             batch = await relay.read_batch(row)
             for start in reversed(batch.transaction_packets.tolist()):
-                if start < row.row.packets and batch.position_of(start) <= position:
+                if start < row.batch_row.packets and batch.position_of(start) <= position:
                     return row.index, start, batch.position_of(start)
-        if not row.row.begins_in_transaction:
+        if not row.batch_row.begins_in_transaction:
             return None
         row = await _row_before(relay, file, row)
 
 
-def _ends_in_transaction(row: Row, batch: ServedBatch) -> bool:
-    return row.row.packets == batch.count and batch.meta.ends_in_transaction
+def _ends_in_transaction(row: IndexedBatchMetadata, batch: ServedBatch) -> bool:
+    return row.batch_row.packets == batch.count and batch.batch_metadata.ends_in_transaction
 
 
-async def _row_before(relay: ReadableBinlog, file: FileRow, row: Row) -> Row:
-    found = await relay.find_row(file, row.row.start_position - 1)
+async def _row_before(
+    relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata
+) -> IndexedBatchMetadata:
+    found = await relay.find_row(file, row.batch_row.start_position - 1)
     if found is None or found.index >= row.index:
         raise PurgedWhileReadingError("the start of a transaction is purged")
     return found
 
 
-async def find_transaction_end(relay: ReadableBinlog, row: Row, packet: int) -> int:
+async def find_transaction_end(
+    relay: ReadableBinlog, row: IndexedBatchMetadata, packet: int
+) -> int:
     """Return the binlog position at which the transaction ends that contains packet number `packet`
     of the batch of events `row`. Later batches are read if the transaction continues in them.
     """
-    rows: list[Row] = []
+    rows: list[IndexedBatchMetadata] = []
     while True:
         batch = await relay.read_batch(row)
         for start in batch.transaction_packets.tolist():
-            if packet < start < row.row.packets:
+            if packet < start < row.batch_row.packets:
                 return batch.position_of(start)
         if _ends_in_transaction(row, batch):
             rows = rows or await relay.read_rows(row.index, _INDEX_ROWS_PER_READ)
         if not rows or not _ends_in_transaction(row, batch):
-            return row.row.end_position
+            return row.batch_row.end_position
         row, rows, packet = rows[0], rows[1:], -1
 
 
-def unfilterable(
+def build_unfilterable_error(
     reason: UnfilterableError,
     transaction: tuple[bytes, str, int] | None,
     file: str,
@@ -89,7 +97,7 @@ def unfilterable(
         elif by_gtid:
             way = "add its GTID to yours (on a replica: commit an empty transaction)"
     way = f"make its changes to your tables by hand, and {way}"
-    if isinstance(reason, NeedsGtidsError) and transaction is not None and transaction[0]:
+    if isinstance(reason, FilterRequiresGtidsError) and transaction is not None and transaction[0]:
         option = (
             "MASTER_USE_GTID=slave_pos"
             if is_mariadb_key(transaction[0])
@@ -97,6 +105,6 @@ def unfilterable(
         )
         way = f"and connect by GTID ({option})"
     text = format_filter_refusal(
-        name, str(reason), "" if isinstance(reason, WrongTablesError) else way
+        name, str(reason), "" if isinstance(reason, TableListMustChangeError) else way
     )
     return refused(errors.fatal_dump_error(text))

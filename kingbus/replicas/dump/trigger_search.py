@@ -17,7 +17,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay.contents import (
-    Contents,
+    BinlogContentSummary,
     find_statements_with_words,
     get_packet_event_types,
     locate_batch_statements,
@@ -28,17 +28,17 @@ from kingbus.relay.served_rows import (
     PurgedWhileReadingError,
     ReadableBinlog,
 )
-from kingbus.relay.walk import FilteredWalk, Step
+from kingbus.relay.walk import BinlogScanStep, FilteredWalk
 from kingbus.replicas.dump.prepared_search import SEARCHED_ARCHIVE_FILES_MAX
-from kingbus.statements.side_effects import VIEW_AND_TRIGGER_KEYWORDS, SideEffects
-from kingbus.statements.statement import statement_of
+from kingbus.statements.side_effects import VIEW_AND_TRIGGER_KEYWORDS, ViewAndTriggerTracker
+from kingbus.statements.statement import parse_query_event
 
 _RETRIES_AFTER_PURGE: Final = 3
 
 
 async def find_views_and_triggers(
     log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
-) -> SideEffects:
+) -> ViewAndTriggerTracker:
     """Collect the views and triggers that the log creates before `end`, a file ordinal and
     position.
 
@@ -53,11 +53,11 @@ async def find_views_and_triggers(
 
 async def _scan_log_for_triggers(
     log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
-) -> SideEffects:
-    found = SideEffects()
+) -> ViewAndTriggerTracker:
+    found = ViewAndTriggerTracker()
 
-    def needs(gtids: GtidSet, contents: Contents | None) -> bool:
-        return may_have_statement(gtids, contents, found.words)
+    def needs(gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
+        return may_have_statement(gtids, contents, found.relevant_keywords)
 
     files = [each for each in log.state.files if each.ordinal <= end[0]]
     archived = sum(each.first_index >= ARCHIVED_ROW_INDEX_BASE for each in files)
@@ -65,20 +65,20 @@ async def _scan_log_for_triggers(
         log, files[max(archived - SEARCHED_ARCHIVE_FILES_MAX, 0) :], needs, end=end
     )
     while (step := await steps.next()) is not None:
-        if step.parts:
+        if step.rows_and_batches:
             await log.in_thread(partial(_collect_trigger_statements, step, found))
         await pause()
     return found
 
 
-def _collect_trigger_statements(step: Step, found: SideEffects) -> None:
+def _collect_trigger_statements(step: BinlogScanStep, found: ViewAndTriggerTracker) -> None:
     crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
-    for row, batch in step.parts:
-        types = get_packet_event_types(batch, row.row.packets)
+    for row, batch in step.rows_and_batches:
+        types = get_packet_event_types(batch, row.batch_row.packets)
         plain = locate_batch_statements(batch, types, crc_bytes=crc_bytes)[0]
         packets = np.union1d(plain, np.flatnonzero(types == EventType.QUERY_COMPRESSED))
         for _, event in find_statements_with_words(
             VIEW_AND_TRIGGER_KEYWORDS, batch, packets, crc_bytes=crc_bytes
         ):
             with suppress(MalformedEventError):
-                found.take(statement_of(event))
+                found.track_statement(parse_query_event(event))

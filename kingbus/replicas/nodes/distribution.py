@@ -13,24 +13,24 @@ import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.source_list import ReplicaFailoverNode
 
 
 class ReplicaBalancer:
     """Assigns one channel's replicas to nodes, and caches the result until the nodes change."""
 
     def __init__(self) -> None:
-        self._nodes: Sequence[SourceNode] = ()
+        self._nodes: Sequence[ReplicaFailoverNode] = ()
         self._moves: Mapping[str, str] = {}
 
-    def preferred_node_for_replica(self, replica: str, nodes: Sequence[SourceNode]) -> str:
+    def preferred_node_for_replica(self, replica: str, nodes: Sequence[ReplicaFailoverNode]) -> str:
         """Return the name of the node to which the replica should move, or "" if it may stay."""
         if nodes != self._nodes:
             self._nodes, self._moves = nodes, plan_replica_moves(nodes)
         return self._moves.get(replica, "")
 
 
-def plan_replica_moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
+def plan_replica_moves(nodes: Sequence[ReplicaFailoverNode]) -> dict[str, str]:
     """Return the replicas that have to move, each with the name of its new node."""
     can_take = [node for node in nodes if node.accepts_new_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
@@ -67,7 +67,7 @@ def plan_replica_moves(nodes: Sequence[SourceNode]) -> dict[str, str]:
     return found
 
 
-def _find_ambiguous_replicas(nodes: Sequence[SourceNode]) -> set[str]:
+def _find_ambiguous_replicas(nodes: Sequence[ReplicaFailoverNode]) -> set[str]:
     """Return the replicas that cannot be told apart, because they share one address."""
     count = Counter(replica for node in nodes for replica in node.replicas or ())
     return {replica for replica, times in count.items() if times > 1}

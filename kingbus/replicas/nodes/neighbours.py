@@ -43,10 +43,10 @@ that stalls again and again does not send replicas back and forth.
 """
 
 
-class Listener(Protocol):
+class ReplicaListener(Protocol):
     """The server that accepts replica connections for one replication channel on this node."""
 
-    def attached(self) -> Sequence[str]:
+    def attached_replica_ids(self) -> Sequence[str]:
         """Return the identifier (`Session.replica`) of each replica that has a dump."""
         ...
 
@@ -56,7 +56,7 @@ class Listener(Protocol):
         """
         ...
 
-    def can_send_away(self) -> bool:
+    def other_node_accepts_replicas(self) -> bool:
         """Return whether another node of the cluster currently accepts replicas, so that this
         node's replicas have somewhere to move.
         """
@@ -67,17 +67,22 @@ class Listener(Protocol):
 class MemberReport:
     """One member's report of its replicas, and of the channels whose listeners are closing.
 
-    Channels are given by number. A member that `is_stuck` cannot store new transactions.
+    Channels are given by number. A member that `cannot_store_transactions` cannot store new
+    transactions.
     """
 
     replicas: Mapping[int, Sequence[str]] = field(default_factory=dict)
     leaving: Collection[int] = ()
-    is_stuck: bool = False
+    cannot_store_transactions: bool = False
 
     def encode(self) -> bytes:
         """Encode the report as the JSON body of a call between members."""
         replicas = {str(channel): list(each) for channel, each in self.replicas.items() if each}
-        fields = {"replicas": replicas, "leaving": sorted(self.leaving), "stuck": self.is_stuck}
+        fields = {
+            "replicas": replicas,
+            "leaving": sorted(self.leaving),
+            "stuck": self.cannot_store_transactions,
+        }
         return json.dumps(fields).encode()
 
     @classmethod
@@ -110,7 +115,7 @@ class ReplicaLocations:
         *,
         transport: MemberCalls,
         member_id: int,
-        listeners: Callable[[], Mapping[int, Listener]],
+        listeners: Callable[[], Mapping[int, ReplicaListener]],
         connected: Callable[[], Collection[int]],
         has_fault: Callable[[], bool] = bool,
     ) -> None:
@@ -132,7 +137,7 @@ class ReplicaLocations:
         """
         if member == self._member_id:
             listener = self._listeners().get(channel)
-            return listener.attached() if listener is not None else ()
+            return listener.attached_replica_ids() if listener is not None else ()
         report = self._heard.get(member)
         return None if report is None else report.replicas.get(channel, ())
 
@@ -148,10 +153,12 @@ class ReplicaLocations:
         if member == self._member_id:
             return trio.current_time() < self._stuck_until
         report = self._heard.get(member)
-        return report is not None and report.is_stuck
+        return report is not None and report.cannot_store_transactions
 
-    def _own(self) -> MemberReport:
-        replicas = {channel: each.attached() for channel, each in self._listeners().items()}
+    def _build_own_report(self) -> MemberReport:
+        replicas = {
+            channel: each.attached_replica_ids() for channel, each in self._listeners().items()
+        }
         return MemberReport(replicas, self._own_closing_channels(), self.is_stuck(self._member_id))
 
     def _own_closing_channels(self) -> Collection[int]:
@@ -171,7 +178,7 @@ class ReplicaLocations:
                 self._changed = trio.Event()
                 if self._has_fault():
                     self._stuck_until = trio.current_time() + STORAGE_FAULT_HOLD_SECONDS
-                body, connected = self._own().encode(), set(self._connected())
+                body, connected = self._build_own_report().encode(), set(self._connected())
                 for known in (self._heard, self._sent):
                     for member in known.keys() - connected:
                         del known[member]
@@ -206,7 +213,7 @@ class ReplicaLocations:
         """Store another member's report of its replicas, and reply with this node's report."""
         await trio.lowlevel.checkpoint()
         self._heard[caller] = MemberReport.decode(body)
-        own = self._own().encode()
+        own = self._build_own_report().encode()
         if self._sent.get(caller) != own:
             # The reply may be lost, so also send this node's report in a call of its own.
             self._sent.pop(caller, None)
@@ -260,9 +267,11 @@ class ReplicaLocations:
 
     def _has_movable_replicas(self, channels: Collection[int]) -> bool:
         listeners = [each for channel, each in self._listeners().items() if channel in channels]
-        return any(each.has_movable_replicas() and each.can_send_away() for each in listeners)
+        return any(
+            each.has_movable_replicas() and each.other_node_accepts_replicas() for each in listeners
+        )
 
-    def stay(self, channel: int) -> None:
+    def cancel_leaving_announcement(self, channel: int) -> None:
         """Stop announcing that the channel's listener is leaving, since it has closed or stays
         open.
         """

@@ -12,7 +12,7 @@ from kingbus.membership.member import Member, PeerAddress
 from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.replicas.nodes.neighbours import ReplicaLocations
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.relay_state import RelayState
 
 ISOLATED_REFUSAL_SECONDS: Final = 15.0
@@ -92,7 +92,7 @@ def source_nodes(
     attributes: Mapping[int, MemberAttributes],
     neighbours: ReplicaLocations,
     isolation: IsolationPolicy,
-) -> list[SourceNode]:
+) -> list[ReplicaFailoverNode]:
     """Return the nodes that accept replica connections, each with its address and health as this
     node sees them.
 
@@ -105,7 +105,7 @@ def source_nodes(
     has_majority = 2 * len(voters & up) > len(voters)
     serves = isolation.should_serve_replicas(has_majority=has_majority)
     nodes = {
-        member.id: SourceNode(
+        member.id: ReplicaFailoverNode(
             name=member.name,
             host=address.host,
             port=address.port,

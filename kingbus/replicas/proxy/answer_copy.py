@@ -28,9 +28,10 @@ writes would cost more than the copying.
 """
 
 
-class AnswerCopy:
+class SourceResponseCopier:
     """Copies the source's responses to a client whose queries are forwarded to the source
-    (`--queries-as`). Copying runs from the first forwarded command until `settle` is called.
+    (`--queries-as`). Copying runs from the first forwarded command until `wait_for_all_responses`
+    is called.
 
     The callback `rests` is called whenever the source seems to have answered every command.
     """
@@ -76,7 +77,7 @@ class AnswerCopy:
         while self._marker is None or not self._marker.answer:
             block = await self._link.receive()
             if self._marker is not None:
-                block = self._marker.earlier(block)
+                block = self._marker.extract_earlier_responses(block)
             if block:
                 await self._send_block_to_client(block)
         self._ended.set()
@@ -96,7 +97,7 @@ class AnswerCopy:
         elif self._copied > BLOCK_BYTES and len(block) < BLOCK_BYTES:
             await trio.sleep(_RESULT_BUFFERING_SECONDS)
 
-    async def settle(self) -> Charset:
+    async def wait_for_all_responses(self) -> Charset:
         """Wait until the source has answered all forwarded commands and the responses have been
         copied to the client, after which `run` returns.
 
@@ -113,7 +114,7 @@ class AnswerCopy:
         if not self._ended.is_set():
             raise link.answer_timeout_error()
         try:
-            payloads = await link.answer(self._marker.answer)
+            payloads = await link.read_response_payloads(self._marker.answer)
         except MySQLError as error:
             raise SourceUnreachableError(f"{link.address}: {error}") from error
         return RawColumn.decode(payloads[1]).charset

@@ -12,14 +12,14 @@ from kingbus.accounts.users import REPLICATION
 from kingbus.mysql.errors import MySQLError, not_supported_error
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
-from kingbus.mysql.versions import Version, parse_server_version
+from kingbus.mysql.versions import ServerVersion, parse_server_version
 from kingbus.replicas.proxy import source_answers
 from kingbus.replicas.proxy.source_session import SourceSession
 from kingbus.replicas.proxy.source_statements import (
     FILE_NAME_PARAMETER_SQL,
     build_set_file_variables,
     format_sql_constant,
-    rewritten,
+    rewrite_statement_for_source,
 )
 from kingbus.servers.dialect import Dialect
 from kingbus.sql.routes import (
@@ -29,8 +29,8 @@ from kingbus.sql.routes import (
     RoutedStatement,
 )
 from kingbus.sql.session import Session
-from kingbus.sql.statements import Show
-from kingbus.sql.tables import shown
+from kingbus.sql.statements import ShowStatement
+from kingbus.sql.tables import format_value_for_show
 
 ROUTES_WITH_EDITED_RESULTS: Final = frozenset(
     {
@@ -50,7 +50,7 @@ would be out of date after a purge.
 
 
 @dataclass(frozen=True, slots=True)
-class Amendment:
+class StatementAdjustment:
     """The adjustments that a statement forwarded to the source needs in order to show the relay's
     binlog instead of the source's: user variables to set before it runs, and how to edit its
     result.
@@ -58,11 +58,11 @@ class Amendment:
 
     route: Route
     sql: str
-    needs_purged: bool
-    needs_file: bool
+    needs_gtid_purged_variable: bool
+    needs_file_name_variables: bool
 
 
-class LogView:
+class ForwardedQueryRewriter:
     """Rewrites one session's statements and the source's answers to show the relay's log.
 
     The methods raise MySQLError. The async methods need the source to have answered all earlier
@@ -84,13 +84,13 @@ class LogView:
 
     async def require_source_names(self) -> None:
         """Raise error 1235 unless the source's files have the same names at the relay."""
-        await self._source.connected()
-        if (await self._source.served_names())(_SAMPLE_BINLOG_NAME) != _SAMPLE_BINLOG_NAME:
+        await self._source.ensure_connected()
+        if (await self._source.get_file_name_mapper())(_SAMPLE_BINLOG_NAME) != _SAMPLE_BINLOG_NAME:
             raise not_supported_error(
                 "a binlog position in a variable or in EXECUTE, after a failover of the source"
             )
 
-    def rewritten(self, command: bytes, *, prepares: bool = False) -> bytes:
+    def rewrite_command(self, command: bytes, *, prepares: bool = False) -> bytes:
         """Return a COM_QUERY or COM_STMT_PREPARE command with the relay's values put into its
         text.
         """
@@ -104,7 +104,7 @@ class LogView:
                 # The server flavor that the relay presents (MySQL or MariaDB) has no such variable,
                 # so do not substitute a value for it.
                 return None
-            value = variables.select(name)
+            value = variables.get_for_select(name)
             is_late = prepares and name == "gtid_purged"
             return (
                 f"CONVERT({_GTID_PURGED_VARIABLE} USING ascii)"
@@ -112,14 +112,16 @@ class LogView:
                 else format_sql_constant(value, charset)
             )
 
-        return command[:1] + rewritten(
+        return command[:1] + rewrite_statement_for_source(
             command[1:],
             variable=variable,
             source_names=self._source_names,
             may_replicate=REPLICATION in self._session.rights,
         )
 
-    def amendment(self, sql: str, routed: RoutedStatement, command: bytes) -> Amendment | None:
+    def plan_adjustment(
+        self, sql: str, routed: RoutedStatement, command: bytes
+    ) -> StatementAdjustment | None:
         """Return which user variables must be set before the source runs this statement, and how
         its result must be edited. Return None if the source's result can be copied to the client
         unchanged.
@@ -130,14 +132,14 @@ class LogView:
         )
         if routed.route not in ROUTES_WITH_EDITED_RESULTS and not any(needs):
             return None
-        return Amendment(
+        return StatementAdjustment(
             routed.route, sql if routed.route in ROUTES_WITH_EDITED_RESULTS else "", *needs
         )
 
-    async def spelled(self, command: bytes, routed: RoutedStatement) -> bytes:
+    async def translate_show_syntax(self, command: bytes, routed: RoutedStatement) -> bytes:
         """Translate a SHOW command into the syntax that this source accepts."""
         show = routed.statement
-        if not isinstance(show, Show):
+        if not isinstance(show, ShowStatement):
             return command
         if routed.route is Route.POSITION:
             return command[:1] + (await self._binlog_status_statement()).encode()
@@ -145,40 +147,44 @@ class LogView:
             8, 4
         ):
             return re.sub(rb"(?i)slave(?=\W+status)", b"REPLICA", command, count=1)
-        if show.what == "grants" and show.user == self._session.user:
+        if show.show_kind == "grants" and show.user == self._session.user:
             return command[:1] + b"SHOW GRANTS"
         return command
 
-    async def _source_version(self) -> Version:
-        return parse_server_version((await self._source.connected()).version)
+    async def _source_version(self) -> ServerVersion:
+        return parse_server_version((await self._source.ensure_connected()).version)
 
     async def _binlog_status_statement(self) -> str:
-        return Dialect.of_server((await self._source.connected()).version).log_status
+        return Dialect.from_version_string(
+            (await self._source.ensure_connected()).version
+        ).binlog_status_statement
 
-    async def set_variables(self, amendment: Amendment) -> None:
+    async def set_variables(self, amendment: StatementAdjustment) -> None:
         """Set the user variables that a prepared statement reads to their current values on the
         source.
         """
-        link = await self._source.connected()
-        if amendment.needs_purged:
-            purged = format_sql_constant(self._session.system_variables.select("gtid_purged"))
+        link = await self._source.ensure_connected()
+        if amendment.needs_gtid_purged_variable:
+            purged = format_sql_constant(
+                self._session.system_variables.get_for_select("gtid_purged")
+            )
             await link.ask(f"SET {_GTID_PURGED_VARIABLE} = {purged}")
-        if amendment.needs_file:
+        if amendment.needs_file_name_variables:
             if not self._source_names and (
                 status := await link.ask(await self._binlog_status_statement())
             ):
-                served_name = await self._source.served_names()
+                served_name = await self._source.get_file_name_mapper()
                 self._source_names = {served_name(str(row[0])): str(row[0]) for row in status.rows}
             for served, name in self._source_names.items():
                 await link.ask(build_set_file_variables(served, name))
 
-    async def amend(self, result: RawResult, amendment: Amendment) -> None:
+    async def edit_source_result(self, result: RawResult, amendment: StatementAdjustment) -> None:
         """Replace the source's values in `result` by the relay's, in place."""
         session, route, sql = self._session, amendment.route, amendment.sql
         if route in {Route.POSITION, Route.LOG_TABLE, Route.STATUS} and (
             places := source_answers.find_file_names(result, route, sql)
         ):
-            served_name = await self._source.served_names()
+            served_name = await self._source.get_file_name_mapper()
             self._source_names = source_answers.rename_files(places, served_name)
         match route:
             case Route.POSITION if session.properties.gtid_mode != "ON":
@@ -191,7 +197,7 @@ class LogView:
             case Route.VARIABLES:
                 variables = session.system_variables
                 own = RELAY_BINLOG_VARIABLES.intersection(variables.names())
-                values = {name: shown(variables.get(name)) for name in own}
+                values = {name: format_value_for_show(variables.get(name)) for name in own}
                 source_answers.replace_variable_values(
                     result, sql, dict.fromkeys(RELAY_BINLOG_VARIABLES) | values
                 )
@@ -202,7 +208,7 @@ class LogView:
             case Route.SLAVE_STATUS if (await self._source_version()).is_mysql_at_least(8, 4):
                 source_answers.use_slave_status_column_names(result)
 
-    async def with_later_files(self, held: ResultSet) -> ResultSet:
+    async def add_newer_source_files(self, held: ResultSet) -> ResultSet:
         """Add the source's newer binlog files to the relay's list, if the source is reachable.
 
         Connectors assume that a position is purged if its file is not listed.
@@ -210,8 +216,8 @@ class LogView:
         try:
             if not await self._source.is_reachable():
                 return held
-            at_source = await (await self._source.connected()).ask("SHOW BINARY LOGS")
-            served_name = await self._source.served_names()
+            at_source = await (await self._source.ensure_connected()).ask("SHOW BINARY LOGS")
+            served_name = await self._source.get_file_name_mapper()
         except MySQLError:
             return held
         return (

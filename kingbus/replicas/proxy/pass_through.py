@@ -11,22 +11,32 @@ from kingbus.mysql.answers import encode_query_command
 from kingbus.mysql.commands import (
     InitDb,
     Ping,
-    Prepare,
+    PrepareStatement,
     Query,
     ResetConnection,
-    Statistics,
+    StatisticsCommand,
 )
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, not_supported_error, table_filter_denied_error
 from kingbus.mysql.raw_result import RawResult
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import Event, ServerConnection
-from kingbus.replicas.proxy.log_view import ROUTES_WITH_EDITED_RESULTS, Amendment, LogView
+from kingbus.replicas.proxy.log_view import (
+    ROUTES_WITH_EDITED_RESULTS,
+    ForwardedQueryRewriter,
+    StatementAdjustment,
+)
 from kingbus.replicas.proxy.source_session import COMMANDS_WITHOUT_ANSWER, SourceSession
 from kingbus.sql.prepared import PreparedStatements
-from kingbus.sql.routes import Route, RoutedStatement, first_words, may_show_events, route_of
+from kingbus.sql.routes import (
+    Route,
+    RoutedStatement,
+    choose_statement_route,
+    first_words,
+    may_show_events,
+)
 from kingbus.sql.session import Session
-from kingbus.sql.statements import Kill, Set
+from kingbus.sql.statements import Kill, SetStatement
 
 _PREPARED_COMMANDS: Final = COMMANDS_WITHOUT_ANSWER | {
     Command.STMT_EXECUTE,
@@ -47,7 +57,7 @@ _LAST_PREPARED_STATEMENT_ID: Final = (1 << 32) - 1
 _STATEMENT_ID_SLICE: Final = slice(1, 5)
 
 
-class PassThrough:
+class ClientCommandRouter:
     """Decides for each command of a client with query forwarding (`--queries-as`) whether the
     source or the relay answers it.
 
@@ -69,15 +79,15 @@ class PassThrough:
         self._session = session
         self._ask_relay = ask_relay
         self._is_greeted = is_greeted
-        self._view = LogView(source, session)
+        self._view = ForwardedQueryRewriter(source, session)
         self._database = session.database
         self._prepared = PreparedStatements()
         # The edits for the results of prepared statements are keyed by the source's statement id.
-        self._amendments: dict[int, Amendment] = {}
+        self._amendments: dict[int, StatementAdjustment] = {}
         self._last_id = _LAST_PREPARED_STATEMENT_ID
         self._was_passed = False
 
-    async def answer(self, event: Event) -> bytes | None:
+    async def handle_command(self, event: Event) -> bytes | None:
         """Handle a command, and return the bytes for the client.
 
         Return None if the command is to be answered as for any other user.
@@ -86,7 +96,7 @@ class PassThrough:
             data = await self._dispatch_command(event, self._protocol.take_command_payload())
         except MySQLError as error:
             await self._wait_for_source_answers()
-            self._session.notes, self._session.error = (), (error.code, error.message)
+            self._session.warning_notes, self._session.error = (), (error.code, error.message)
             return self._protocol.send_error(error)
         if data is None:
             await self._wait_for_source_answers()
@@ -97,7 +107,7 @@ class PassThrough:
         match event:
             case Query(sql=sql):
                 return await self._handle_query(sql, command)
-            case Prepare(sql=sql):
+            case PrepareStatement(sql=sql):
                 return await self._handle_prepare(sql, command)
             case ResetConnection():
                 self._session.reset()
@@ -107,10 +117,10 @@ class PassThrough:
                 return await self._forward_to_source(command) if is_open else None
             case Ping() if is_open:
                 return await self._forward_to_source(command)
-            case Statistics() if await self.source.is_reachable():
+            case StatisticsCommand() if await self.source.is_reachable():
                 return await self._forward_to_source(command)
             case InitDb(name=name):
-                self._use(name)
+                self._set_default_database(name)
         if code in _PREPARED_COMMANDS:
             return await self._handle_prepared(command)
         if code == Command.PROCESS_KILL:
@@ -122,17 +132,19 @@ class PassThrough:
             )
         return await self._forward_to_source(command) if code in _FORWARDED_COMMANDS else None
 
-    def _use(self, database: str) -> None:
+    def _set_default_database(self, database: str) -> None:
         self._database = database
         # Forget the database that was named at login, because it may not exist.
         self._session.database = ""
 
     async def _route_statement(self, sql: str) -> RoutedStatement:
-        if self._session.is_filtered and may_show_events(sql):
+        if self._session.has_table_filter and may_show_events(sql):
             raise table_filter_denied_error(
                 "A statement that could show binlog events of other tables"
             )
-        routed = route_of(sql, is_server=self._session.is_server, database=self._database)
+        routed = choose_statement_route(
+            sql, is_server=self._session.is_server, database=self._database
+        )
         if routed.route is Route.SOURCE_NAMES:
             await self._view.require_source_names()
         return routed
@@ -153,9 +165,9 @@ class PassThrough:
             return await self._answer_from_relay(sql, routed)
         if routed.route is Route.BOTH:
             await self._ask_relay(sql)
-        command = self._view.rewritten(command)
-        is_set = isinstance(routed.statement, Set)
-        stands_in = routed.is_known and not await source.is_reachable()
+        command = self._view.rewrite_command(command)
+        is_set = isinstance(routed.statement, SetStatement)
+        stands_in = routed.is_answerable_without_source and not await source.is_reachable()
         if stands_in and (not is_set or source.can_defer_set(command)):
             try:
                 data = await self._answer_from_relay(sql, routed)
@@ -166,35 +178,35 @@ class PassThrough:
                     raise
             else:
                 if is_set:
-                    source.keep(command)
+                    source.defer_set_command(command)
                 return data
         if first_words(sql)[0] == "USE":
-            self._use(sql.rsplit(maxsplit=1)[-1].strip("`;"))
+            self._set_default_database(sql.rsplit(maxsplit=1)[-1].strip("`;"))
         if routed.route in ROUTES_WITH_EDITED_RESULTS and (
-            amendment := self._view.amendment(sql, routed, command)
+            amendment := self._view.plan_adjustment(sql, routed, command)
         ):
             await self._wait_for_source_answers()
             return await self._exchange_and_amend(
-                await self._view.spelled(command, routed), amendment
+                await self._view.translate_show_syntax(command, routed), amendment
             )
         return await self._forward_to_source(command)
 
     async def _forward_to_source(self, command: bytes) -> bytes:
-        await self.source.pass_on(command)
+        await self.source.forward_command(command)
         self._was_passed = True
         return self._protocol.send_nothing()
 
-    async def _exchange_and_amend(self, command: bytes, amendment: Amendment) -> bytes:
-        payloads = await (await self.source.connected()).exchange(command)
+    async def _exchange_and_amend(self, command: bytes, amendment: StatementAdjustment) -> bytes:
+        payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         result = RawResult.decode(payloads, binary=command[0] == Command.STMT_EXECUTE)
         if result is not None:
-            await self._view.amend(result, amendment)
+            await self._view.edit_source_result(result, amendment)
             payloads = result.encode()
         self._was_passed = True
         return self._protocol.send_payloads(payloads)
 
     async def _wait_for_source_answers(self) -> None:
-        await self.source.settle()
+        await self.source.wait_for_all_responses()
         self._was_passed = False
         self._update_status_flags()
 
@@ -211,12 +223,12 @@ class PassThrough:
         routed = await self._route_statement(sql)
         is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
         is_own = is_own or routed.route is Route.BOTH
-        if is_own or (routed.is_known and not await self.source.is_reachable()):
+        if is_own or (routed.is_answerable_without_source and not await self.source.is_reachable()):
             await self._wait_for_source_answers()
             self._last_id = _RELAY_STATEMENT_IDS.start + self._prepared.prepare(sql)
             return self._protocol.send_prepared(self._last_id)
-        command = self._view.rewritten(command, prepares=True)
-        amendment = self._view.amendment(sql, routed, command)
+        command = self._view.rewrite_command(command, prepares=True)
+        amendment = self._view.plan_adjustment(sql, routed, command)
         if amendment is None:
             data = await self._forward_to_source(command)
             self._last_id = _LAST_PREPARED_STATEMENT_ID
@@ -224,8 +236,8 @@ class PassThrough:
         await self._wait_for_source_answers()
         # Set the user variables first, because MySQL fixes their types at PREPARE.
         await self._view.set_variables(amendment)
-        command = await self._view.spelled(command, routed)
-        payloads = await (await self.source.connected()).exchange(command)
+        command = await self._view.translate_show_syntax(command, routed)
+        payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         self._last_id = int.from_bytes(payloads[0][_STATEMENT_ID_SLICE], "little")
         self._amendments[self._last_id] = amendment
         return self._protocol.send_payloads(payloads)
@@ -266,7 +278,7 @@ class PassThrough:
             routed = await self._route_statement(sql)
             # Run these statements as plain queries, because an OK packet is the same in the text
             # and binary protocols.
-            if isinstance(routed.statement, Set | Kill):
+            if isinstance(routed.statement, SetStatement | Kill):
                 return await self._handle_query(sql, encode_query_command(sql))
             return await self._answer_from_relay(sql, routed, binary=True)
         if code == Command.STMT_FETCH:
@@ -283,15 +295,15 @@ class PassThrough:
         variables = self._session.system_variables
         # The relay is answering a query that normally goes to the source, so report the source's
         # server_id and server_uuid instead of the relay's own.
-        variables.overridden = self.source.identity() if routed.is_known else {}
+        variables.overridden = self.source.identity() if routed.is_answerable_without_source else {}
         try:
             result = await self._ask_relay(sql)
         finally:
             variables.overridden = {}
         if result is not None and routed.route is Route.FILES:
-            result = await self._view.with_later_files(result)
+            result = await self._view.add_newer_source_files(result)
         self._update_status_flags()
         if result is None:
-            return self._protocol.send_ok(warnings=len(self._session.notes))
+            return self._protocol.send_ok(warnings=len(self._session.warning_notes))
         charset = self.source.charset or variables.result_charset
         return self._protocol.send_result_set(result, binary=binary, charset=charset)

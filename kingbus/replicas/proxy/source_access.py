@@ -89,12 +89,12 @@ class SourceAccess:
         self._probed_until = float("-inf")
         self._frozen: SourceServer | None = None
 
-    def present(self) -> SourceServer:
+    def require_current_source(self) -> SourceServer:
         """Return the current source. Raises MySQLError if there is none or its history differs."""
         server = current_source_server(self._state())
         if server is None:
             raise source_unavailable_error("the relay has no source, or has not reached it yet")
-        if not self.is_present(server):
+        if not self.is_current_source(server):
             raise source_unavailable_error(
                 f"the history of {server.address} differs from the relay's"
             )
@@ -109,13 +109,14 @@ class SourceAccess:
             return {}
         return {"server_uuid": session.source_uuid, "server_id": session.source_id}
 
-    def is_present(self, server: SourceServer) -> bool:
+    def is_current_source(self, server: SourceServer) -> bool:
         """Return whether this server is still the source, with a history that matches the
         relay's.
         """
         state = self._state()
         return (
-            current_source_server(state) == server and state.differing.against(server.uuid) is None
+            current_source_server(state) == server
+            and state.differing.get_divergence(server.uuid) is None
         )
 
     async def open(
@@ -215,7 +216,7 @@ class SourceAccess:
         finally:
             link.close()
 
-    async def served_names(self, server: SourceServer) -> Callable[[str], str]:
+    async def get_file_name_mapper(self, server: SourceServer) -> Callable[[str], str]:
         """Return a function that maps this server's binlog file names to the names that clients
         see.
 

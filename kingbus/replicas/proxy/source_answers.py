@@ -43,7 +43,7 @@ def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameL
     elif route is Route.STATUS:
         cells = _find_variable_cells(result, sql, "binlog_snapshot_file")
     else:
-        texts = [at for at, column in enumerate(result.columns) if not column.width]
+        texts = [at for at, column in enumerate(result.columns) if not column.binary_value_width]
         cells = [(row, at) for row in result.rows for at in texts]
     places: list[FileNameLocation] = []
     for row, at in cells:
@@ -98,7 +98,10 @@ def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[R
 
     If the result has no column of variable names, the query itself has to name the variable.
     """
-    names, values = result.place_of("variable_name"), result.place_of("value", "variable_value")
+    names, values = (
+        result.find_text_column_index("variable_name"),
+        result.find_text_column_index("value", "variable_value"),
+    )
     if values is None:
         return []
     if names is not None:

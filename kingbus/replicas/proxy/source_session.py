@@ -19,7 +19,7 @@ from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, source_session_ended_error
 from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.connections import SLEEP, Connection
-from kingbus.replicas.proxy.answer_copy import AnswerCopy
+from kingbus.replicas.proxy.answer_copy import SourceResponseCopier
 from kingbus.replicas.proxy.source_access import (
     FROZEN_CHECK_CACHE_SECONDS,
     SourceAccess,
@@ -69,14 +69,14 @@ class SourceSession:
         self._socket = socket
         self._settings: list[bytes] = []
         self._server: SourceServer | None = None
-        self._copy: AnswerCopy | None = None
+        self._copy: SourceResponseCopier | None = None
         self._nursery: trio.Nursery | None = None
         self._failure: Exception | None = None
         self._next_try_at = float("-inf")
         self.link: PassThroughConnection | None = None
         self.charset: Charset | None = None
-        """The character set in which the source returned results when `settle` last waited for it.
-        It is None until a command has been forwarded to the source.
+        """The character set in which the source returned results when `wait_for_all_responses` last
+        waited for it. It is None until a command has been forwarded to the source.
         """
 
     @property
@@ -96,13 +96,13 @@ class SourceSession:
 
     async def run(self, commands: Callable[[], Awaitable[_T]]) -> _T | None:
         """Run the client's commands. Raises their error, or a MySQLError if the session is lost."""
-        self._connection.interrupt = self._kill_running_query
+        self._connection.kill_source_query = self._kill_running_query
         try:
             async with trio.open_nursery() as self._nursery:
                 result = await self._run_and_record_failure(commands)
                 self._nursery.cancel_scope.cancel()
         finally:
-            self._connection.interrupt = None
+            self._connection.kill_source_query = None
             await self._close()
         if isinstance(self._failure, SourceUnreachableError):
             raise source_session_ended_error(str(self._failure))
@@ -147,7 +147,7 @@ class SourceSession:
         size = sum(map(len, self._settings)) + len(setting)
         return self.link is None and size <= _PENDING_SETS_BYTES_MAX
 
-    def keep(self, setting: bytes) -> None:
+    def defer_set_command(self, setting: bytes) -> None:
         """Store a SET command, to be sent first when the session on the source begins."""
         self._settings.append(setting)
 
@@ -177,7 +177,7 @@ class SourceSession:
                 await self._start_session(*opened)
         return self.link is not None
 
-    async def connected(self) -> PassThroughConnection:
+    async def ensure_connected(self) -> PassThroughConnection:
         """Return the connection to the source, opening it if necessary."""
         if self.link is None:
             await self._start_session(*await self._open())
@@ -186,7 +186,7 @@ class SourceSession:
         return self.link
 
     async def _open(self, seconds: float = 0) -> tuple[SourceServer, PassThroughConnection]:
-        server = self._access.present()
+        server = self._access.require_current_source()
         return server, await self._access.open(server, self._account(), self._traits, seconds)
 
     async def _start_session(self, server: SourceServer, link: PassThroughConnection) -> None:
@@ -217,7 +217,7 @@ class SourceSession:
 
     def _check_source_unchanged(self) -> None:
         assert self._server is not None
-        if not self._access.is_present(self._server):
+        if not self._access.is_current_source(self._server):
             raise SourceUnreachableError(f"{self._server.address} is no longer the source")
 
     async def _watch_for_disconnect(self) -> None:
@@ -235,7 +235,7 @@ class SourceSession:
                 # Check that the client's account is still valid only while the client is idle or
                 # its results are being copied. At other times the relay may be executing the user's
                 # own password change, which must not end the session.
-                self._session.check_login()
+                self._session.revalidate_login()
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed its connection to the relay")
 
@@ -261,45 +261,45 @@ class SourceSession:
                     "and does not answer a new login"
                 )
 
-    async def pass_on(self, command: bytes) -> None:
+    async def forward_command(self, command: bytes) -> None:
         """Send a command; its answer is copied to the client in the background."""
         if self._copy is not None and command[0] not in COMMANDS_WITHOUT_ANSWER:
             self._copy.expect_answer()
-        link = await self.connected()
+        link = await self.ensure_connected()
         if self._copy is None and command[0] not in COMMANDS_WITHOUT_ANSWER:
-            self._copy = AnswerCopy(link, self._client, self._mark_idle)
+            self._copy = SourceResponseCopier(link, self._client, self._mark_idle)
             self._copy.expect_answer()
             assert self._nursery is not None
             self._nursery.start_soon(self._run_and_record_failure, self._copy.run)
         await link.send(command)
 
     def _mark_idle(self) -> None:
-        self._connection.doing(SLEEP, now=self._session.clock())
+        self._connection.set_current_command(SLEEP, now=self._session.clock())
 
-    async def finish(self) -> None:
+    async def stop_copying_before_dump(self) -> None:
         """Stop copying the source's responses to the client, because the client has requested a
         binlog dump. If the source seems idle, wait only briefly for it to confirm that nothing is
         pending.
         """
         if self._copy is not None and self._copy.is_idle:
             with trio.move_on_after(_WATCH_INTERVAL_SECONDS):
-                await self.settle()
+                await self.wait_for_all_responses()
             if self.can_send_error:
                 self._copy = None
         if self._copy is not None:
-            await self.settle()
+            await self.wait_for_all_responses()
 
-    async def settle(self) -> None:
+    async def wait_for_all_responses(self) -> None:
         """Wait until the source has answered all forwarded commands, so that the relay may itself
         write to the client or query the source.
         """
         if self._copy is not None:
-            self.charset = await self._copy.settle()
+            self.charset = await self._copy.wait_for_all_responses()
             self._copy = None
 
-    async def served_names(self) -> Callable[[str], str]:
+    async def get_file_name_mapper(self) -> Callable[[str], str]:
         """Return a function that maps the source's binlog file names to the names that clients
         see.
         """
         assert self._server is not None
-        return await self._access.served_names(self._server)
+        return await self._access.get_file_name_mapper(self._server)

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.mysql.errors import MySQLError, work_limit_exceeded_error
 from kingbus.mysql.resultset import Value
 from kingbus.sql.routes import RELAY_BINLOG_VARIABLES, first_words
-from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Kind, Token, tokenize_sql
+from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Token, TokenKind, tokenize_sql
 
 _REWRITE_KEYWORDS: Final = (*RELAY_BINLOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
 _STATEMENT_EDITS_MAX: Final = 32
@@ -68,7 +68,7 @@ _TextReplacement = tuple[int, int, str]
 """A replacement in a statement's text: the start offset, the end offset and the new text."""
 
 
-def rewritten(
+def rewrite_statement_for_source(
     text: bytes,
     *,
     variable: Callable[[str], str | None],
@@ -141,7 +141,7 @@ def _variable_edits(
 ) -> Iterator[_TextReplacement]:
     is_set = tokens[0].is_word("SET")
     for at, token in enumerate(tokens):
-        if token.kind is not Kind.SYSTEM_VARIABLE or token.text not in RELAY_BINLOG_VARIABLES:
+        if token.kind is not TokenKind.SYSTEM_VARIABLE or token.text not in RELAY_BINLOG_VARIABLES:
             continue
         is_target = is_set and (at == 1 or tokens[at - 1].text == ",")
         is_target = is_target and tokens[at + 1].text in {"=", ":="}
@@ -156,9 +156,9 @@ def _file_name_edits(
     for function, file in zip(tokens, tokens[2:], strict=False):
         if not function.is_word("BINLOG_GTID_POS"):
             continue
-        if file.kind is Kind.OPERATOR and file.text == "?":
+        if file.kind is TokenKind.OPERATOR and file.text == "?":
             yield file.start, file.end, FILE_NAME_PARAMETER_SQL
-        elif file.kind is Kind.STRING and (name := source_names.get(file.text[1:-1])):
+        elif file.kind is TokenKind.STRING and (name := source_names.get(file.text[1:-1])):
             yield file.start, file.end, format_sql_constant(name)
 
 
@@ -166,7 +166,7 @@ def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
     for schema, dot, table, after in zip(tokens, tokens[1:], tokens[2:], tokens[3:], strict=False):
         name = (schema.text + dot.text + table.text).lower()
         if name == "information_schema.user_privileges" and after.text != ".":
-            is_named = after.kind in {Kind.WORD, Kind.QUOTED}
+            is_named = after.kind in {TokenKind.WORD, TokenKind.QUOTED}
             is_named = is_named and not after.is_word(*_SELECT_CLAUSE_KEYWORDS, *_JOIN_KEYWORDS)
             yield (
                 schema.start,
@@ -192,9 +192,9 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     # For each depth of parentheses, this holds the index of the current column's first token.
     starts: list[int | None] = [None]
     for at, token in enumerate(tokens):
-        operator = token.text if token.kind is Kind.OPERATOR else ""
+        operator = token.text if token.kind is TokenKind.OPERATOR else ""
         is_clause = token.is_word(*_SELECT_CLAUSE_KEYWORDS) and tokens[at - 1].text != "."
-        is_end = is_clause or operator in {",", ")", ";"} or token.kind is Kind.END
+        is_end = is_clause or operator in {",", ")", ";"} or token.kind is TokenKind.END
         if is_end and (start := starts[-1]) is not None:
             yield start, at - 1
             starts[-1] = at + 1 if operator == "," else None
@@ -204,7 +204,7 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
             starts.pop()
         elif token.is_word("SELECT") or (
             starts[-1] == at
-            and token.kind is Kind.WORD
+            and token.kind is TokenKind.WORD
             and _SELECT_MODIFIER_PATTERN.fullmatch(token.text)
         ):
             starts[-1] = at + 1
@@ -213,8 +213,8 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 def _is_column_alias(tokens: Sequence[Token], at: int) -> bool:
     """Return whether a column's last token is an alias: a name after AS or a whole expression."""
     last, before = tokens[at], tokens[at - 1]
-    if last.kind not in {Kind.WORD, Kind.QUOTED, Kind.STRING} or last.is_word("END"):
+    if last.kind not in {TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING} or last.is_word("END"):
         return False
-    if before.kind is Kind.OPERATOR:
+    if before.kind is TokenKind.OPERATOR:
         return before.text == ")"
-    return before.kind is not Kind.WORD or not _OPERATOR_KEYWORD_PATTERN.fullmatch(before.text)
+    return before.kind is not TokenKind.WORD or not _OPERATOR_KEYWORD_PATTERN.fullmatch(before.text)

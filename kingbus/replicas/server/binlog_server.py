@@ -19,15 +19,20 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import FailedLogins, ServerUser, Users
+from kingbus.accounts.users import FailedLogins, ServerUser, UserDirectory
 from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
 from kingbus.mysql import auth
 from kingbus.mysql.errors import MySQLError, too_many_connections
 from kingbus.mysql.messages import encode_err
 from kingbus.mysql.packet import encode_payload
-from kingbus.net.connection_limits import ConnectionLimiter, SharedLimits, Slot, part
-from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, PortLimits
+from kingbus.net.connection_limits import (
+    ConnectionLimiter,
+    ConnectionSlot,
+    SharedLimits,
+    close_write_side_and_drain,
+)
+from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, PortConnectionLimits
 from kingbus.net.sockets import ListenError, open_listeners
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import AttachAttempts
@@ -35,7 +40,7 @@ from kingbus.replicas.connections import Connection, ConnectionRegistry, Replica
 from kingbus.replicas.proxy.source_access import SourceAccess
 from kingbus.replicas.server.client import Client
 from kingbus.replicas.server.client_wire import FINAL_PACKET_SECONDS_MAX
-from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.server.session_rights import error_if_dump_not_allowed
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import Revocations
@@ -80,12 +85,12 @@ class ChannelLimiters:
     admitted in the order of arrival.
     """
 
-    def __init__(self, limits: PortLimits) -> None:
+    def __init__(self, limits: PortConnectionLimits) -> None:
         shared = SharedLimits(limits.all_replicas)
         self._default = ConnectionLimiter("replicas", limits.replicas, shared)
         self._named = ConnectionLimiter("replicas", limits.replicas, shared)
 
-    def of(self, channel_name: str) -> ConnectionLimiter:
+    def limiter_for_channel(self, channel_name: str) -> ConnectionLimiter:
         """Return the limiter of a channel. The name of the default channel is empty."""
         return self._named if channel_name else self._default
 
@@ -102,7 +107,7 @@ class BinlogServer:
         self,
         *,
         properties: ServerProperties,
-        dumper: Dumper,
+        dumper: BinlogDumpRunner,
         rsa_key: auth.RsaKey,
         ssl_context: ssl.SSLContext | None = None,
         asking_context: ssl.SSLContext | None = None,
@@ -124,13 +129,13 @@ class BinlogServer:
         Servers that share a `limiter` share its limits on connections.
         """
         self.channel = channel
-        self.server_of = server_of
+        self.server_for_channel = server_of
         """Returns the server of another channel, for users that are bound to that channel."""
-        self.has_identity = has_identity
+        self.wait_for_cluster_identity = has_identity
         """Waits briefly for a new cluster's server id and uuid, and returns whether they are
         known.
         """
-        self.knows_accounts = knows_accounts
+        self.wait_for_user_accounts = knows_accounts
         """Waits briefly for this node to catch up, and returns whether it knows the user
         accounts.
         """
@@ -139,17 +144,17 @@ class BinlogServer:
         the server has nothing left to serve, the function returns the error with which its replicas
         are disconnected.
         """
-        self.tell_members = tell_members
+        self.report_ended_dumps = tell_members
         """A function that reports the ended binlog dumps (see `pop_ended_dumps`) to the other nodes
         of the cluster.
         """
         self.source_access = source_access
-        self.passes_through = False
+        self.forwards_queries_to_source = False
         """Whether at least one user account has its queries forwarded to the source server
         (`--queries-as`).
         """
         self._handed_over: set[Connection] = set()
-        self.recovered: set[str] = set()
+        self.finished_recovery_users: set[str] = set()
         """The users of point-in-time recoveries whose database server has received everything and
         disconnected. A caller collects and removes the names.
         """
@@ -162,13 +167,15 @@ class BinlogServer:
         self.require_tls = require_tls
         self.clock = clock
         self._limiter = (
-            ConnectionLimiter("replicas", PortLimits.now().replicas) if limiter is None else limiter
+            ConnectionLimiter("replicas", PortConnectionLimits.for_current_process().replicas)
+            if limiter is None
+            else limiter
         )
-        self.users = Users()
+        self.users = UserDirectory()
         self.revoked = Revocations()
         """Revoked client certificates."""
         self.failed_logins = FailedLogins()
-        self.attempts = AttachAttempts()
+        self.replica_attach_attempts = AttachAttempts()
         self.connections = ConnectionRegistry(
             properties, clock=clock, first_thread_id=first_thread_id(channel)
         )
@@ -272,7 +279,7 @@ class BinlogServer:
                 # Leave this dump running, because it ends as soon as the replica has received the
                 # error.
                 continue
-            connection.stopping = True
+            connection.is_server_stopping = True
             connection.scope.cancel()
 
     def _end_unauthorized_dumps(self) -> None:
@@ -296,8 +303,11 @@ class BinlogServer:
         in.
         """
         self.users.replace(users)
-        before, self.passes_through = self.passes_through, any(user.queries for user in users)
-        if self.passes_through and not before:
+        before, self.forwards_queries_to_source = (
+            self.forwards_queries_to_source,
+            any(user.query_forwarding_account for user in users),
+        )
+        if self.forwards_queries_to_source and not before:
             # Once queries are forwarded to the source, give out thread ids from a random, high
             # range. Drivers send KILL over a new connection, which may reach another node or be
             # forwarded to the source, and there the id must not match an unrelated session.
@@ -305,7 +315,7 @@ class BinlogServer:
             self.connections.skip_thread_ids(skipped)
         self._end_unauthorized_dumps()
 
-    def revoke(self, revoked: Revocations) -> None:
+    def set_revoked_certificates(self, revoked: Revocations) -> None:
         """Replace the list of revoked client certificates. Logins with these certificates are
         refused from now on, and binlog dumps that use them are ended.
         """
@@ -324,9 +334,9 @@ class BinlogServer:
         """End dumps that are reading purged files; see `ConnectionRegistry`."""
         self.connections.end_dumps_in_purged_files(is_held)
 
-    def reading(self) -> Iterator[tuple[str, str]]:
+    def iter_replica_files(self) -> Iterator[tuple[str, str]]:
         """Yield the replica uuid and current file of every running dump."""
-        return self.connections.reading()
+        return self.connections.iter_replica_files()
 
     def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
         """Return and forget the dumps that ended since the last call, keeping each replica's last
@@ -338,27 +348,29 @@ class BinlogServer:
         """Return the status of every replica that has a running dump."""
         return self.connections.replicas()
 
-    def attached(self) -> Sequence[str]:
+    def attached_replica_ids(self) -> Sequence[str]:
         """Return the identifier (`Session.replica`) of every replica that has a running dump."""
-        return [session.replica for session in self.connections.reading_sessions()]
+        return [session.replica for session in self.connections.iter_dumping_sessions()]
 
     def has_movable_replicas(self) -> bool:
         """Return whether any connected replica uses MySQL's asynchronous connection failover, and
         can therefore switch to another node by itself.
         """
-        return any(session.keeps_list for session in self.connections.reading_sessions())
+        return any(
+            session.has_queried_node_list for session in self.connections.iter_dumping_sessions()
+        )
 
-    def can_send_away(self) -> bool:
+    def other_node_accepts_replicas(self) -> bool:
         """Return whether another node of the cluster currently accepts replicas, so that this
         node's replicas have somewhere to move.
         """
         nodes = self.properties.source_nodes()
         return any(node.accepts_new_replicas and not node.is_asked for node in nodes)
 
-    async def _serve_connection(self, stream: trio.SocketStream, slot: Slot) -> None:
+    async def _serve_connection(self, stream: trio.SocketStream, slot: ConnectionSlot) -> None:
         """Handle one connection from accept to close. The caller handles errors and closes it."""
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
-        connection = self._connection(stream)
+        connection = self._register_connection(stream)
         metrics.SERVER_CONNECTIONS.inc()
         client = Client(self, connection, stream, slot)
         try:
@@ -372,8 +384,8 @@ class BinlogServer:
         """Refuse a client with "Too many connections", which MySQL sends in place of a greeting."""
         error = encode_err(too_many_connections(), with_sqlstate=False)
         await stream.send_all(encode_payload(error, 0)[0])
-        await part(stream)
+        await close_write_side_and_drain(stream)
 
-    def _connection(self, stream: trio.SocketStream) -> Connection:
+    def _register_connection(self, stream: trio.SocketStream) -> Connection:
         host, port = stream.socket.getpeername()[:2]
         return self.connections.add(str(host).removeprefix("::ffff:"), port)

@@ -45,7 +45,7 @@ class GeneratedCertificate:
     login_key: Secret = field(repr=False)
 
     @classmethod
-    def make(cls, now: datetime) -> Self:
+    def generate_first(cls, now: datetime) -> Self:
         """Generate the cluster's first certificate and its keys. This takes about 0.2 s of a
         core.
         """
@@ -80,7 +80,7 @@ class GeneratedCertificate:
             number=number, certificate=text, key=_private_key_to_pem(key), login_key=login_key
         )
 
-    def is_due(self, now: datetime) -> bool:
+    def is_due_for_renewal(self, now: datetime) -> bool:
         """Return whether the certificate expires soon enough to be renewed."""
         return now > self.x509.not_valid_after_utc - RENEWAL_LEAD_TIME
 
@@ -94,7 +94,7 @@ class GeneratedCertificate:
         """The SHA-256 of the certificate."""
         return self.x509.fingerprint(hashes.SHA256())
 
-    def sealed(self, secret: ClusterSecret) -> ServerCertificate:
+    def to_encrypted_record(self, secret: ClusterSecret) -> ServerCertificate:
         """Return the form that is stored in the log, with both keys encrypted by the cluster's
         secret.
         """
@@ -106,7 +106,7 @@ class GeneratedCertificate:
         )
 
     @classmethod
-    def opened(cls, stored: ServerCertificate, secret: ClusterSecret) -> Self:
+    def from_encrypted_record(cls, stored: ServerCertificate, secret: ClusterSecret) -> Self:
         """Decrypt a certificate that was read from the log. Raises WrongKeyError."""
         return cls(
             number=stored.number,

@@ -15,17 +15,17 @@ from kingbus.mysql.commands import (
     BinlogDump,
     BinlogDumpGtid,
     CloseStatement,
-    Execute,
+    ExecuteStatement,
     InitDb,
     Ping,
-    Prepare,
+    PrepareStatement,
     Query,
     Quit,
     RegisterReplica,
     ResetConnection,
     ResetStatement,
     SetOption,
-    Statistics,
+    StatisticsCommand,
     UnknownCommand,
 )
 from kingbus.mysql.constants import (
@@ -42,24 +42,24 @@ from kingbus.mysql.errors import (
 )
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import (
+    ConnectionPhase,
     Event,
-    Phase,
-    Send,
+    SendToClient,
 )
-from kingbus.net.connection_limits import Slot
+from kingbus.net.connection_limits import ConnectionSlot
 from kingbus.replicas.connections import INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
-from kingbus.replicas.proxy.pass_through import PassThrough
+from kingbus.replicas.proxy.pass_through import ClientCommandRouter
 from kingbus.replicas.proxy.source_session import SourceSession
 from kingbus.replicas.server.client_dump import ClientDump
 from kingbus.replicas.server.client_login import ClientLogin
-from kingbus.replicas.server.client_wire import ClientGoneError, ClientWire
+from kingbus.replicas.server.client_wire import ClientGoneError, ClientProtocolStream
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.server.dump_command import build_dump_request, build_identity_only_request
 from kingbus.retention.departures import classify_replica_refusal
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.sql.audit_text import describe_kill_for_audit
 from kingbus.sql.prepared import PreparedStatements
-from kingbus.sql.queries import Session, answer
+from kingbus.sql.queries import Session, execute_sql_statement
 
 IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""
@@ -82,13 +82,13 @@ class Client:
         server: ServerContext,
         connection: Connection,
         stream: trio.SocketStream,
-        slot: Slot,
+        slot: ConnectionSlot,
     ) -> None:
         self._connection = connection
-        self._wire = ClientWire(server, connection, stream)
+        self._wire = ClientProtocolStream(server, connection, stream)
         self._protocol = self._wire.protocol
         self._login = ClientLogin(server, connection, self._wire, slot)
-        self._passing: PassThrough | None = None
+        self._passing: ClientCommandRouter | None = None
         self._prepared = PreparedStatements()
 
     @property
@@ -103,7 +103,7 @@ class Client:
         try:
             with self._connection.scope:
                 await self._serve_client()
-            if self._connection.stopping and self._connection.command == SLEEP:
+            if self._connection.is_server_stopping and self._connection.command == SLEEP:
                 # The server is stopping. Send the shutdown error only to an idle client, because a
                 # busy client may have received half a packet. A binlog dump is simply disconnected.
                 await self._send_final_error(server_shutdown())
@@ -141,12 +141,12 @@ class Client:
         try:
             if source is None:
                 return await self._run_command_loop()
-            self._passing = PassThrough(
+            self._passing = ClientCommandRouter(
                 source,
                 self._protocol,
                 self._session,
                 ask_relay=self._execute_on_relay,
-                is_greeted=self.server.connections.passes_through,
+                is_greeted=self.server.connections.forwards_queries_to_source,
             )
             return await source.run(self._run_command_loop)
         except ProtocolError:
@@ -163,30 +163,34 @@ class Client:
         Clients show an error only if it is the answer to a command.
         """
         with trio.move_on_after(ERROR_DELIVERY_SECONDS_MAX):
-            if self._protocol.phase is Phase.COMMAND and not self._wire.is_sending:
+            if self._protocol.phase is ConnectionPhase.COMMAND and not self._wire.is_sending:
                 await self._read_command()
-        return self._protocol.phase is Phase.ANSWER
+        return self._protocol.phase is ConnectionPhase.ANSWER
 
     async def _read_command(self) -> Event:
-        while isinstance(event := await self._wire.event(), Send):
+        while isinstance(event := await self._wire.event(), SendToClient):
             await self._wire.send(event.data)
         if self._wire.compressed is not None:
             self._wire.compressed.continue_frame_numbering()
         return event
 
     def _create_source_session(self) -> SourceSession | None:
-        login, access = self._connection.login, self.server.source_access
-        if login is None or login.queries is None or access is None:
+        login, access = self._connection.account_at_login, self.server.source_access
+        if login is None or login.query_forwarding_account is None or access is None:
             return None
-        at_login = login.queries
+        at_login = login.query_forwarding_account
 
         def account() -> SourceAccount:
             """Return the source account under which this user's queries are forwarded. The account
             is looked up anew on each call, because its password is encrypted again when the cluster
             key changes.
             """
-            now = self.server.users.since(login)
-            return now.queries if now and now.queries and now.queries == at_login else at_login
+            now = self.server.users.find_current_user_record(login)
+            return (
+                now.query_forwarding_account
+                if now and now.query_forwarding_account and now.query_forwarding_account == at_login
+                else at_login
+            )
 
         traits = ClientSessionOptions(
             capabilities=self._protocol.capabilities & SESSION_CAPABILITIES,
@@ -205,7 +209,7 @@ class Client:
         passing = self._passing
         while True:
             if passing is None or not passing.source.is_busy:
-                self._connection.doing(SLEEP, now=self.server.clock())
+                self._connection.set_current_command(SLEEP, now=self.server.clock())
             event: Event | None = None
             # No idle limit applies while answers are copied: a result may take longer, and the
             # source's own wait_timeout ends the copying.
@@ -214,10 +218,10 @@ class Client:
                 event = await self._read_command()
             if event is None or isinstance(event, Quit):
                 return None
-            self._login.check()
+            self._login.check_still_valid()
             if isinstance(event, BinlogDump | BinlogDumpGtid):
                 if passing is not None:
-                    await passing.source.finish()
+                    await passing.source.stop_copying_before_dump()
                 return event
             await self._respond_to_command(event)
 
@@ -225,8 +229,8 @@ class Client:
         data = None
         if self._passing is not None:
             info = _processlist_text(event.sql) if isinstance(event, Query) else ""
-            self._connection.doing(QUERY, now=self.server.clock(), info=info)
-            data = await self._passing.answer(event)
+            self._connection.set_current_command(QUERY, now=self.server.clock(), info=info)
+            data = await self._passing.handle_command(event)
         if data is None:
             data = await self._answer_locally(event)
         if data:
@@ -237,11 +241,13 @@ class Client:
         try:
             match event:
                 case Query(sql=sql):
-                    return await self._result(sql)
-                case Prepare(sql=sql):
+                    return await self._execute_and_encode_result(sql)
+                case PrepareStatement(sql=sql):
                     return protocol.send_prepared(self._prepared.prepare(sql))
-                case Execute(statement_id=statement_id):
-                    return await self._result(self._prepared.text(statement_id), binary=True)
+                case ExecuteStatement(statement_id=statement_id):
+                    return await self._execute_and_encode_result(
+                        self._prepared.text(statement_id), binary=True
+                    )
                 case CloseStatement(statement_id=statement_id):
                     self._prepared.close(statement_id)
                     return protocol.send_nothing()
@@ -251,7 +257,7 @@ class Client:
                 case Ping():
                     return protocol.send_ok()
                 case InitDb(name=name):
-                    self._session.use(name)
+                    self._session.use_database(name)
                     return protocol.send_ok()
                 case ResetConnection():
                     self._session.reset()
@@ -260,7 +266,7 @@ class Client:
                     return protocol.send_ok()
                 case SetOption():
                     return protocol.send_eof()
-                case Statistics():
+                case StatisticsCommand():
                     return protocol.send_text(self._format_statistics())
                 case RegisterReplica():
                     return self._register_replica(event)
@@ -272,27 +278,33 @@ class Client:
             return protocol.send_error(error)
 
     async def _execute_on_relay(self, sql: str) -> ResultSet | None:
-        self._connection.doing(QUERY, now=self.server.clock(), info=_processlist_text(sql))
-        result = await answer(sql, session=self._session, connections=self.server.connections)
+        self._connection.set_current_command(
+            QUERY, now=self.server.clock(), info=_processlist_text(sql)
+        )
+        result = await execute_sql_statement(
+            sql, session=self._session, connections=self.server.connections
+        )
         await self._audit_kill()
-        other, self._connection.interrupting = self._connection.interrupting, None
-        if other is not None and other.interrupt is not None:
-            await other.interrupt()
+        other, self._connection.kill_query_target = self._connection.kill_query_target, None
+        if other is not None and other.kill_source_query is not None:
+            await other.kill_source_query()
         return result
 
-    async def _result(self, sql: str, *, binary: bool = False) -> bytes:
+    async def _execute_and_encode_result(self, sql: str, *, binary: bool = False) -> bytes:
         result = await self._execute_on_relay(sql)
         self._protocol.status = self._session.status
         if result is not None:
             charset = self._session.system_variables.result_charset
             return self._protocol.send_result_set(result, binary=binary, charset=charset)
-        return self._protocol.send_ok(warnings=len(self._session.notes))
+        return self._protocol.send_ok(warnings=len(self._session.warning_notes))
 
     async def _audit_kill(self) -> None:
         killed, self._connection.killed = self._connection.killed, None
         if killed is not None:
             change = describe_kill_for_audit(killed.thread_id, killed.user, killed.host)
-            await self._session.properties.administration.note(change, by=self._session, refusal="")
+            await self._session.properties.administration.write_audit_log_entry(
+                change, by=self._session, refusal=""
+            )
 
     def _format_statistics(self) -> str:
         connections = self.server.connections
@@ -305,15 +317,15 @@ class Client:
             # command with error 1227.
             self._login.record_replica_attempt(is_refused=True)
             raise access_denied(session.user, session.host, using_password=True)
-        self._connection.registered = event
+        self._connection.replica_registration = event
         return self._protocol.send_ok()
 
     async def _serve_dump_command(self, command: BinlogDump | BinlogDumpGtid) -> None:
         """Serve a dump command to its end. The connection is closed after it in any case."""
         # Programs other than servers may have the same connection attributes, but do not register.
-        is_server = self._login.is_server and self._connection.registered is not None
+        is_server = self._login.is_server and self._connection.replica_registration is not None
         try:
-            self._session.require(REPLICATION, privilege="REPLICATION SLAVE")
+            self._session.require_any_right(REPLICATION, privilege="REPLICATION SLAVE")
             request = build_dump_request(command, self._session, is_server=is_server)
             request = replace(request, end=self._connection.end)
         except MySQLError as error:
@@ -333,7 +345,7 @@ class Client:
         self._protocol.begin_dump(command)
         dump = ClientDump(self.server, self._connection, self._wire.stream, request)
         try:
-            with dump.registered():
+            with dump.register_while_running():
                 if await dump.run():
                     self._protocol.continue_at_sequence_id(dump.next_sequence)
                     await self._wire.send(self._protocol.end_dump())
@@ -348,7 +360,7 @@ class Client:
         try:
             if classify_replica_refusal(error):
                 with trio.move_on_after(REFUSAL_REPORT_SECONDS_MAX):
-                    await self.server.tell_members()
+                    await self.server.report_ended_dumps()
         finally:
             await self._send_final_error(error)
 

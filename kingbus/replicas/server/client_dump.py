@@ -10,7 +10,7 @@ import trio
 from kingbus import metrics
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.filtering.changelog_tables import WithChangelogTables
+from kingbus.filtering.changelog_tables import PatternsWithGhostChangelogs
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.log import get_logger
 from kingbus.mysql.errors import (
@@ -49,15 +49,21 @@ class ClientDump:
         self._server = server
         self._connection = connection
         self._stream = stream
-        if connection.login is not None and connection.login.tables:
+        if connection.account_at_login is not None and connection.account_at_login.tables:
             folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
             # A server in a point-in-time recovery does not count as a replica.
             is_replica = request.is_server and connection.end is None
-            kind = WithChangelogTables if is_replica else TablePatterns
-            tables = kind.of(connection.login.tables, ignore_case=folds)
+            kind = PatternsWithGhostChangelogs if is_replica else TablePatterns
+            tables = kind.from_patterns(connection.account_at_login.tables, ignore_case=folds)
             request = replace(request, tables=tables)
-        if connection.login is not None and connection.login.emptied:
-            request = replace(request, emptied=GtidSet.decode(connection.login.emptied))
+        if (
+            connection.account_at_login is not None
+            and connection.account_at_login.gtids_sent_as_empty
+        ):
+            request = replace(
+                request,
+                gtids_to_send_empty=GtidSet.decode(connection.account_at_login.gtids_sent_as_empty),
+            )
         self._dump = RunningDump(request=request, progress=DumpProgress())
 
     @property
@@ -66,7 +72,7 @@ class ClientDump:
         return self._dump.progress.next_sequence
 
     @contextmanager
-    def registered(self) -> Iterator[None]:
+    def register_while_running(self) -> Iterator[None]:
         """Register the dump in metrics and status, and end an older dump of the same replica."""
         dump, request, thread_id = self._dump, self._dump.request, self._connection.thread_id
         self._server.connections.begin_dump(self._connection, dump)
@@ -85,7 +91,7 @@ class ClientDump:
             metrics.DUMP_CLIENTS.dec()
             self._server.connections.end_dump(self._connection)
             if request.end is not None and dump.progress.state == STATE_ALL_SENT:
-                self._server.recovered.add(self._connection.user)
+                self._server.finished_recovery_users.add(self._connection.user)
             self._update_semi_sync_metrics()
             _log.info("dump ends", thread_id=thread_id)
 
@@ -97,11 +103,13 @@ class ClientDump:
         if not dump.request.semi_sync:
             return
         connections, measured = self._server.connections, self._server.semi_sync
-        measured.clients(connections.semi_sync_clients())
-        if dump.label in connections.semi_sync_dumps():
-            measured.measure(dump.label, partial(connections.unacknowledged_bytes, dump.label))
+        measured.set_replica_count(connections.semi_sync_clients())
+        if dump.metrics_label in connections.semi_sync_dumps():
+            measured.track_unacknowledged_bytes(
+                dump.metrics_label, partial(connections.unacknowledged_bytes, dump.metrics_label)
+            )
         else:
-            measured.forget(dump.label)
+            measured.remove_replica_metrics(dump.metrics_label)
 
     async def run(self) -> bool:
         """Send events until the dump ends. Raises the MySQLError that is to be sent to the client.
@@ -135,12 +143,12 @@ class ClientDump:
                         "the binlog dump failed with an internal error; the relay's log says why"
                     )
                 nursery.cancel_scope.cancel()
-        if dump.replaced:
+        if dump.is_replaced_by_newer_dump:
             at, request = dump.progress, dump.request
             is_mariadb = self._server.properties.flavor == MARIADB
             replaced = mariadb_dump_replaced_error if is_mariadb else dump_replaced_error
             failure = replaced(request.file_name, request.position, at.file, at.position)
-        elif dump.overtaken:
+        elif dump.is_ended_by_purge:
             failure = self._purged_file_error()
         elif dump.refused is not None:
             failure = dump.refused
@@ -188,5 +196,5 @@ class ClientDump:
         except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
             pass
         finally:
-            sink.hurry()
+            sink.shorten_send_timeout()
         gone.cancel()

@@ -18,18 +18,18 @@ from kingbus.mysql.errors import (
     node_catching_up_error,
 )
 from kingbus.mysql.server import (
-    CheckPassword,
+    ConnectionPhase,
     Event,
     LoginAccepted,
     LoginRefused,
     LoginRequest,
-    Phase,
-    Send,
+    PasswordCheckRequest,
+    SendToClient,
     TlsRequested,
 )
-from kingbus.net.connection_limits import Slot
+from kingbus.net.connection_limits import ConnectionSlot
 from kingbus.replicas.connections import Connection
-from kingbus.replicas.server.client_wire import ClientWire
+from kingbus.replicas.server.client_wire import ClientProtocolStream
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.server.session_rights import check_login
 from kingbus.replicas.wire.compressed_stream import CompressedStream
@@ -51,7 +51,11 @@ class ClientLogin:
     """
 
     def __init__(
-        self, server: ServerContext, connection: Connection, wire: ClientWire, slot: Slot
+        self,
+        server: ServerContext,
+        connection: Connection,
+        wire: ClientProtocolStream,
+        slot: ConnectionSlot,
     ) -> None:
         self.server = server
         self._connection = connection
@@ -79,7 +83,7 @@ class ClientLogin:
             with trio.move_on_after(LOGIN_SECONDS_MAX):
                 return await self._authenticate()
         finally:
-            if self._owes_password and not self._connection.stopping:
+            if self._owes_password and not self._connection.is_server_stopping:
                 self._record_failed_login(self.user, reason="the client did not complete the login")
         _log.info("a client took too long to log in", host=self._connection.host)
         return False
@@ -87,9 +91,9 @@ class ClientLogin:
     async def _authenticate(self) -> bool:
         users, connection = self.server.users, self._connection
         found: ServerUser | None = None
-        account = users.account("", None)
+        account = users.build_auth_account("", None)
         while True:
-            match await self._event():
+            match await self._read_login_event():
                 case TlsRequested(unread=unread):
                     context, fingerprint = self.server.login_tls_context, self.server.fingerprint
                     assert context is not None
@@ -103,14 +107,19 @@ class ClientLogin:
                     self._tool_process = programs.percona_toolkit_process_id(attributes)
                     if self._is_repeated_tool_login():
                         return await self._refuse_repeated_login()
-                    if self.server.knows_accounts and not await self.server.knows_accounts():
+                    if (
+                        self.server.wait_for_user_accounts
+                        and not await self.server.wait_for_user_accounts()
+                    ):
                         await self._wire.send_final_error(node_catching_up_error())
                         return False
                     found = users.find(user, self._connection.host)
-                    account = users.account(user, found)
-                    passes_through = found is not None and found.queries is not None
+                    account = users.build_auth_account(user, found)
+                    passes_through = (
+                        found is not None and found.query_forwarding_account is not None
+                    )
                     self._protocol.set_account(account, passes_through=passes_through)
-                case CheckPassword(password=password):
+                case PasswordCheckRequest(password=password):
                     self._slot.mark_active()
                     matches = await trio.to_thread.run_sync(
                         users.check_password,
@@ -119,7 +128,7 @@ class ClientLogin:
                         limiter=self.server.password_limiter,
                     )
                     if matches and found is not None:
-                        users.remember(found, password)
+                        users.cache_fast_auth_digest(found, password)
                     self._slot.mark_idle()
                     self._protocol.password_checked(matches=matches)
                 case LoginAccepted(database=database):
@@ -159,22 +168,26 @@ class ClientLogin:
     async def _complete_login(self, login: ServerUser, database: str) -> bool:
         connection = self._connection
         reason = ""
-        if self.server.revoked.include(connection.secured):
+        if self.server.revoked.is_certificate_revoked(connection.secured):
             reason = f"the certificate {connection.secured.subject} was revoked"
         elif not login.require.is_met(connection.secured):
             reason = f"it requires {login.require}, the client has {connection.secured}"
         if reason:
             refused = LoginRefused(user=login.name, using_password=True, error=None)
             return await self._refuse_login(refused, reason=reason)
-        connection.login, connection.end = login, login.end
-        await self._delay_login(self.server.failed_logins.succeeded(connection.host))
+        connection.account_at_login, connection.end = login, login.end
+        await self._delay_login(self.server.failed_logins.record_success_get_delay(connection.host))
         if not self._move_to_user_channel(login):
             await self._wire.send_final_error(
                 access_denied(login.name, connection.host, using_password=True)
             )
             return False
         server = self.server
-        if server.has_identity and not await server.has_identity() and self.is_server:
+        if (
+            server.wait_for_cluster_identity
+            and not await server.wait_for_cluster_identity()
+            and self.is_server
+        ):
             # Refuse replicas until the cluster's identity is known, because a replica would
             # remember a server uuid that is about to change.
             await self._wire.send_final_error(
@@ -183,19 +196,21 @@ class ClientLogin:
             return False
         codec = self._protocol.compression()
         properties = (
-            server.properties if connection.end is None else server.properties.as_of(connection.end)
+            server.properties
+            if connection.end is None
+            else server.properties.as_of_recovery_end(connection.end)
         )
-        if connection.end is None and (login.queries is not None or login.tables):
-            properties = properties.with_rising_names()
+        if connection.end is None and (login.query_forwarding_account is not None or login.tables):
+            properties = properties.with_renumbered_file_names()
         session = Session(
             thread_id=connection.thread_id,
             user=login.name,
             host=connection.host,
             rights=login.rights,
             account_host=login.host.text,
-            requirement=login.require,
-            bound_to=login.channel,
-            is_filtered=bool(login.tables),
+            tls_requirement=login.require,
+            restricted_to_channel_id=login.channel,
+            has_table_filter=bool(login.tables),
             properties=properties,
             # Do not offer semi-sync on a compressed connection, because both features restart the
             # packet sequence numbers.
@@ -206,7 +221,7 @@ class ClientLogin:
             may_be_connector=not self._is_prompt,
             replica=self._replica,
             clock=server.clock,
-            check_login=self.check,
+            revalidate_login=self.check_still_valid,
         )
         try:
             self._set_initial_database(session, login, database)
@@ -221,8 +236,8 @@ class ClientLogin:
         return True
 
     def _set_initial_database(self, session: Session, login: ServerUser, database: str) -> None:
-        if login.queries is None:
-            session.use(database)
+        if login.query_forwarding_account is None:
+            session.use_database(database)
         elif self._protocol.capabilities & FORMAT_CHANGING_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
@@ -242,7 +257,9 @@ class ClientLogin:
         # Record only database servers, because a person's mistyped password is no cluster problem.
         if self.is_server:
             host = self._connection.host
-            self.server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
+            self.server.replica_attach_attempts.record_attempt(
+                host, is_refused=is_refused, now=trio.current_time()
+            )
 
     def _record_failed_login(self, user: str, **more: str) -> float:
         """Count and log a failed login, and return the seconds by which to delay the answer."""
@@ -252,8 +269,10 @@ class ClientLogin:
         _log.warning("a login was refused", user=user[:64], host=host, **more)
         failed_logins = self.server.failed_logins
         if self._tool_process:
-            failed_logins.note_refused_tool(host, user, self._tool_process, now=trio.current_time())
-        return failed_logins.failed(host)
+            failed_logins.remember_refused_process(
+                host, user, self._tool_process, now=trio.current_time()
+            )
+        return failed_logins.record_failure_get_delay(host)
 
     def _is_repeated_tool_login(self) -> bool:
         return bool(self._tool_process) and self.server.failed_logins.repeats_refused_login(
@@ -279,9 +298,9 @@ class ClientLogin:
         await self._wire.send_final_error(error)
         return False
 
-    async def _event(self) -> Event:
-        while isinstance(event := await self._wire.event(), Send):
-            if self._protocol.phase is Phase.FULL_AUTH:
+    async def _read_login_event(self) -> Event:
+        while isinstance(event := await self._wire.event(), SendToClient):
+            if self._protocol.phase is ConnectionPhase.FULL_AUTH:
                 # With caching_sha2_password, the request for full authentication already tells an
                 # attacker that a guessed password was wrong. So apply the delay for failed logins
                 # before sending that request.
@@ -300,14 +319,14 @@ class ClientLogin:
         bound = login.channel
         if bound == server.channel or (not bound and connection.end is None):
             return True
-        other = server.server_of(bound)
-        if other is None or not other.connections.take(connection):
+        other = server.server_for_channel(bound)
+        if other is None or not other.connections.adopt_connection(connection):
             return False
         server.connections.remove(connection)
         server.track_moved_connection(connection)
         self.server = other
         return True
 
-    def check(self) -> None:
+    def check_still_valid(self) -> None:
         """Raise MySQLError if the login is no longer valid."""
         check_login(self._connection, self.server)

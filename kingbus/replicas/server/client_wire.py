@@ -17,8 +17,8 @@ from kingbus.mysql.errors import (
 from kingbus.mysql.server import (
     NEED_DATA,
     Event,
+    NoEventReason,
     ServerConnection,
-    Wait,
 )
 from kingbus.mysql.versions import MARIADB_GREETING_PREFIX, parse_server_version
 from kingbus.replicas.connections import Connection
@@ -44,7 +44,7 @@ class ClientGoneError(Exception):
     """The client closed the connection or stopped reading from it."""
 
 
-class ClientWire:
+class ClientProtocolStream:
     """A client's byte stream and protocol state. The login wraps `stream` in TLS or compression."""
 
     def __init__(
@@ -62,7 +62,7 @@ class ClientWire:
             offer_tls=server.ssl_context is not None,
             require_tls=server.require_tls,
             auth_plugin=default_auth_plugin_for(server.properties.flavor),
-            offer_newer_forms=not server.passes_through,
+            offer_newer_forms=not server.forwards_queries_to_source,
         )
 
     async def send(self, data: bytes) -> None:
@@ -85,7 +85,7 @@ class ClientWire:
 
         If the event is a `Send`, the caller has to send its data.
         """
-        while isinstance(event := self.protocol.next_event(), Wait):
+        while isinstance(event := self.protocol.next_event(), NoEventReason):
             assert event is NEED_DATA, "an answer is owed"
             data = await self.stream.receive_some(RECEIVE_BUFFER_BYTES)
             if not data:

@@ -7,7 +7,7 @@ from typing import Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.accounts.users import FailedLogins, Users
+from kingbus.accounts.users import FailedLogins, UserDirectory
 from kingbus.mysql import auth
 from kingbus.replicas.attempts import AttachAttempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry
@@ -18,7 +18,7 @@ from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
 
 
-class Dumper(Protocol):
+class BinlogDumpRunner(Protocol):
     """A callable that sends a replica the binlog events that it has requested, until the requested
     end, an error, or cancellation.
 
@@ -38,22 +38,22 @@ class ServerContext(Protocol):
 
     channel: int
     properties: ServerProperties
-    dumper: Dumper
+    dumper: BinlogDumpRunner
     clock: Callable[[], float]
     connections: ConnectionRegistry
     semi_sync: metrics.SemiSyncMetrics
-    recovered: set[str]
-    has_identity: Callable[[], Awaitable[bool]] | None
-    knows_accounts: Callable[[], Awaitable[bool]] | None
-    tell_members: Callable[[], Awaitable[None]]
+    finished_recovery_users: set[str]
+    wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None
+    wait_for_user_accounts: Callable[[], Awaitable[bool]] | None
+    report_ended_dumps: Callable[[], Awaitable[None]]
     source_access: SourceAccess | None
 
     # The following attributes are used for logins.
-    passes_through: bool
-    users: Users
+    forwards_queries_to_source: bool
+    users: UserDirectory
     revoked: Revocations
     failed_logins: FailedLogins
-    attempts: AttachAttempts
+    replica_attach_attempts: AttachAttempts
     password_limiter: trio.CapacityLimiter
     rsa_key: auth.RsaKey
     ssl_context: ssl.SSLContext | None
@@ -65,5 +65,5 @@ class ServerContext(Protocol):
 
     # The following methods move a connection to the server of another replication channel.
     @property
-    def server_of(self) -> "Callable[[int], ServerContext | None]": ...
+    def server_for_channel(self) -> "Callable[[int], ServerContext | None]": ...
     def track_moved_connection(self, connection: Connection) -> None: ...

@@ -2,7 +2,7 @@
 
 from kingbus.binlog.gtid import ReplicaGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
 from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
 from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
 from kingbus.mysql.errors import gtid_mode_not_on, unknown_command
@@ -42,7 +42,7 @@ def build_dump_request(
     properties = session.properties
     variables = session.user_variables
     gtid_set: ReplicaGtids | None = None
-    until: Position | None = None
+    until: MariadbGtidPosition | None = None
     is_mariadb = properties.flavor == MARIADB
     if is_mariadb and isinstance(command, BinlogDumpGtid):
         raise unknown_command()
@@ -58,8 +58,10 @@ def build_dump_request(
     return DumpRequest(
         kind="position" if gtid_set is None else "gtid",
         # A MariaDB replica that reconnects also sends file and position, which are to be ignored.
-        file_name="" if isinstance(gtid_set, Position) else command.file,
-        position=FIRST_EVENT_POSITION if isinstance(gtid_set, Position) else command.position,
+        file_name="" if isinstance(gtid_set, MariadbGtidPosition) else command.file,
+        position=FIRST_EVENT_POSITION
+        if isinstance(gtid_set, MariadbGtidPosition)
+        else command.position,
         gtid_set=gtid_set,
         mariadb_capability=variables.mariadb_capability,
         until=until,

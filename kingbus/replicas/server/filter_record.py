@@ -24,11 +24,11 @@ async def record_filtered_replica(
 
     `nursery` runs the renewal, and must end with the dump. Raises MySQLError.
     """
-    login, session = connection.login, connection.session
+    login, session = connection.account_at_login, connection.session
     if login is None or session is None or not (login.tables and request.is_server):
         return
     key = derive_server_identity(request.replica_uuid, request.server_id)
-    note = partial(session.properties.administration.note_filtered, key, login.name)
+    note = partial(session.properties.administration.record_table_filtered_replica, key, login.name)
     await note()
     nursery.start_soon(_renew_filter_record, note)
 

@@ -17,7 +17,12 @@ from typing import Protocol
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MYSQL, Position, is_mariadb_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    MYSQL,
+    MariadbGtidPosition,
+    is_mariadb_key,
+    split_domain_server_key,
+)
 from kingbus.binlog.mariadb_order import format_gtid_binlog_state
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
@@ -30,11 +35,11 @@ from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.nodes.distribution import ReplicaBalancer
 from kingbus.servers.server_info import POSITION_MODE
 from kingbus.servers.session_plan import address_to_report_to_source
-from kingbus.sql.administration import Administration, Note
+from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.sql.queries import BinlogEventRow
-from kingbus.sql.replica_status import ReceiverRow
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.contents import FIRST_EVENT_POSITION
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.relay_state import RelayState
@@ -128,12 +133,12 @@ class ReceiverStatus(Protocol):
     def seconds_behind_source(self) -> int | None: ...
 
 
-class Purge(Protocol):
+class BinlogPurgeFunction(Protocol):
     """A callable that makes the cluster purge binlog files. It returns notes for the client, and
     raises MySQLError.
     """
 
-    async def __call__(self, *, to: str, before: float | None) -> Sequence[Note]: ...
+    async def __call__(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]: ...
 
 
 class ArchivedFiles(Protocol):
@@ -173,14 +178,14 @@ class ServedProperties(ClusterIdentity):
         receiver: Callable[[], Awaitable[ReceiverStatus]],
         listening: Callable[[], Address | None],
         hostname: str,
-        purge: Purge,
-        administration: Administration,
+        purge: BinlogPurgeFunction,
+        administration: ClusterAdministration,
         until_purge: Callable[[int], int],
         version: str = "",
         semi_sync: bool = False,
         channel_name: str = "",
         others: Callable[[], Mapping[str, "ServedProperties"]] = dict,
-        source_nodes: Callable[[], Sequence[SourceNode]] = tuple,
+        source_nodes: Callable[[], Sequence[ReplicaFailoverNode]] = tuple,
         advertised: Callable[[], Address | None] = lambda: None,
         drawn: Callable[[], int] = int,
     ) -> None:
@@ -213,12 +218,12 @@ class ServedProperties(ClusterIdentity):
         ones.
         """
 
-    def with_rising_names(self) -> "ServedProperties":
+    def with_renumbered_file_names(self) -> "ServedProperties":
         """Return a copy of these properties for a CDC connector. The copy shows renumbered binlog
         file names, whose numbers keep increasing even when the source changes.
         """
         shown = copy(self)
-        shown.rising_names = lambda: self._state().rising_names
+        shown.rising_names = lambda: self._state().monotonic_file_names
         return shown
 
     def name_of_source_file(self, name: str) -> str:
@@ -226,10 +231,14 @@ class ServedProperties(ClusterIdentity):
         arrives.
         """
         state = self._state()
-        return state.rising_names.at_source(state.epoch, name)
+        return state.monotonic_file_names.renumber_source_file_name(state.epoch, name)
 
     def _file_name_for_client(self, file: FileRow) -> str:
-        return file.served_name if self.rising_names is None else self.rising_names().of(file)
+        return (
+            file.served_name
+            if self.rising_names is None
+            else self.rising_names().get_renumbered_name(file)
+        )
 
     def _listener_address(self) -> Address | None:
         own, advertised = self._listening(), self._advertised()
@@ -331,7 +340,7 @@ class ServedProperties(ClusterIdentity):
         """Return the GTID of the last visible transaction of each server in each MariaDB domain."""
         return format_gtid_binlog_state(self._state().executed, self._state().mariadb_position)
 
-    def primary_ids(self) -> list[int]:
+    def mariadb_primary_server_ids(self) -> list[int]:
         """Return the ids of the MariaDB servers that have been a source or have written a
         transaction.
         """
@@ -367,7 +376,7 @@ class ServedProperties(ClusterIdentity):
     def _purged_gtid_set(self) -> GtidSet:
         state = self._state()
         purged = self.before.purged() if self.before is not None else state.purged
-        return purged.subtract(given_up) if (given_up := state.given_up) else purged
+        return purged.subtract(given_up) if (given_up := state.accepted_lost_gtids) else purged
 
     def variable(self, name: str) -> str | None:
         """Return the source's value of a system variable, or None if it is not known."""
@@ -400,7 +409,7 @@ class ServedProperties(ClusterIdentity):
         row = self._state().find_file_by_name(file)
         return None if row is None else self._until_purge(row.first_index)
 
-    async def receiver(self) -> ReceiverRow | None:
+    async def receiver(self) -> ReplicaStatusValues | None:
         """Return the receiver's status for SHOW REPLICA STATUS, or None if there is no source."""
         status = await self._receiver()
         state = self._state()
@@ -408,7 +417,7 @@ class ServedProperties(ClusterIdentity):
         if config is None or not config.addresses:
             return None
         host, _, port = (status.address or config.addresses[0]).rpartition(":")
-        return ReceiverRow(
+        return ReplicaStatusValues(
             state=status.status,
             host=host.strip("[]"),
             port=int(port),
@@ -429,11 +438,13 @@ class ServedProperties(ClusterIdentity):
             channel=self.channel_name,
         )
 
-    def as_of(self, end: LogEnd) -> "ServedProperties":
+    def as_of_recovery_end(self, end: LogEnd) -> "ServedProperties":
         """Return a view of the properties in which the log stops at `end`."""
         return _PropertiesAsOf(self, end)
 
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
+    async def purge_binlogs(
+        self, *, to: str = "", before: float | None = None
+    ) -> Sequence[SqlWarningNote]:
         """Perform PURGE BINARY LOGS, and return the notes for the client."""
         return await self._purge(to=to, before=before)
 
@@ -452,7 +463,9 @@ class ServedProperties(ClusterIdentity):
         if event.event_type == "Rotate" and info:
             name, _, position = info.rpartition(";")
             next_name = state.get_next_served_file_name(file, name)
-            info = f"{state.rising_names.after(file, next_name)};{position}"
+            info = (
+                f"{state.monotonic_file_names.get_next_renumbered_name(file, next_name)};{position}"
+            )
         return replace(event, file=self._file_name_for_client(file), info=info)
 
 
@@ -477,10 +490,12 @@ class _PropertiesAsOf(ServedProperties):
         return str(self._end.executed)
 
     def gtid_binlog_pos(self) -> str:
-        return str(Position.of(self._end.executed))
+        return str(MariadbGtidPosition.from_gtid_set(self._end.executed))
 
     def gtid_binlog_state(self) -> str:
-        return format_gtid_binlog_state(self._end.executed, Position.of(self._end.executed))
+        return format_gtid_binlog_state(
+            self._end.executed, MariadbGtidPosition.from_gtid_set(self._end.executed)
+        )
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         row = self._state().find_file_by_name(file) if file else None
@@ -500,7 +515,7 @@ class _PropertiesAsOf(ServedProperties):
     def visible_position(self) -> tuple[str, int] | None:
         return self._end.file, self._end.position
 
-    async def receiver(self) -> ReceiverRow | None:
+    async def receiver(self) -> ReplicaStatusValues | None:
         await trio.lowlevel.checkpoint()
         return None
 

@@ -19,31 +19,38 @@ def check_login(connection: Connection, server: ServerContext) -> None:
     """Refresh the session's rights before a statement. Raises MySQLError if the login is
     invalid.
     """
-    session, login = connection.session, connection.login
+    session, login = connection.session, connection.account_at_login
     assert session is not None
     assert login is not None
     user = _current_user_account(connection, login, server)
     has_password = user is not None and (session.changed_password or user.has_password_of(login))
     if user is None or not has_password:
         raise access_denied(session.user, session.host, using_password=True)
-    if (user.tables, user.queries) != (login.tables, login.queries):
+    if (user.tables, user.query_forwarding_account) != (
+        login.tables,
+        login.query_forwarding_account,
+    ):
         raise _user_changed_error(
             user, "--tables" if user.tables != login.tables else "--queries-as"
         )
     if session.changed_password:
-        connection.login, session.changed_password = user, False
-    session.rights, session.bound_to = user.rights, user.channel
+        connection.account_at_login, session.changed_password = user, False
+    session.rights, session.restricted_to_channel_id = user.rights, user.channel
 
 
 def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> MySQLError | None:
     """Return the error that ends a dump whose user may no longer read this channel, or None."""
-    assert connection.login is not None
-    user = _current_user_account(connection, connection.login, server)
+    assert connection.account_at_login is not None
+    user = _current_user_account(connection, connection.account_at_login, server)
     if user is None:
         return access_denied(connection.user, connection.host, using_password=True)
     if REPLICATION not in user.rights:
         return privilege_required("REPLICATION SLAVE")
-    return _user_changed_error(user, "--tables") if user.tables != connection.login.tables else None
+    return (
+        _user_changed_error(user, "--tables")
+        if user.tables != connection.account_at_login.tables
+        else None
+    )
 
 
 def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
@@ -54,7 +61,7 @@ def _current_user_account(
     connection: Connection, login: ServerUser, server: ServerContext
 ) -> ServerUser | None:
     """Return the user's current account, or None if the connection may no longer use it."""
-    user = server.users.since(login)
+    user = server.users.find_current_user_record(login)
     if user is None or user.channel not in {0, server.channel}:
         return None
-    return None if server.revoked.include(connection.secured) else user
+    return None if server.revoked.is_certificate_revoked(connection.secured) else user

@@ -24,7 +24,7 @@ COMPRESS_THREADS_MAX: Final = 4
 cores.
 """
 
-_threads = trio.CapacityLimiter(COMPRESS_THREADS_MAX)
+_compression_thread_limiter = trio.CapacityLimiter(COMPRESS_THREADS_MAX)
 
 
 class CompressedStream:
@@ -34,7 +34,7 @@ class CompressedStream:
     One task may send while another task receives.
     """
 
-    takes_files = False
+    can_send_from_file = False
 
     def __init__(self, stream: Stream, codec: Codec) -> None:
         self._stream = stream
@@ -49,14 +49,14 @@ class CompressedStream:
         self._sequence = self._reader.next_sequence
 
     @property
-    def sends_at_once(self) -> bool:
+    def can_send_nowait(self) -> bool:
         """Whether the underlying stream can send without waiting."""
-        return self._direct.sends_at_once
+        return self._direct.can_send_nowait
 
-    def send_at_once(self, data: BytesLike) -> bool:
-        """Compress and send without waiting; False if `send_rest` has to finish.
+    def send_nowait(self, data: BytesLike) -> bool:
+        """Compress and send without waiting; False if `send_remaining_bytes` has to finish.
 
-        Large data is left to `send_rest` entirely, which compresses it in a thread.
+        Large data is left to `send_remaining_bytes` entirely, which compresses it in a thread.
         """
         if len(data) > INLINE_COMPRESS_BYTES:
             self._for_thread = data
@@ -65,12 +65,12 @@ class CompressedStream:
             return True
         frame = encode_frame(self._codec, data, self._sequence)
         self._sequence = (self._sequence + 1) & 0xFF
-        return self._direct.send_at_once(frame)
+        return self._direct.send_nowait(frame)
 
-    async def send_rest(self) -> None:
-        """Send the data that `send_at_once` could not send without waiting."""
+    async def send_remaining_bytes(self) -> None:
+        """Send the data that `send_nowait` could not send without waiting."""
         data, self._for_thread = self._for_thread, b""
-        await (self.send_all(data) if data else self._direct.send_rest())
+        await (self.send_all(data) if data else self._direct.send_remaining_bytes())
 
     async def send_all(self, data: BytesLike) -> None:
         """Send complete frames, so that the client can read them without waiting for more."""
@@ -79,7 +79,11 @@ class CompressedStream:
                 frame = encode_frame(self._codec, piece, self._sequence)
             else:
                 frame = await trio.to_thread.run_sync(
-                    encode_frame, self._codec, piece, self._sequence, limiter=_threads
+                    encode_frame,
+                    self._codec,
+                    piece,
+                    self._sequence,
+                    limiter=_compression_thread_limiter,
                 )
             self._sequence = (self._sequence + 1) & 0xFF
             await self._stream.send_all(frame)
@@ -90,7 +94,7 @@ class CompressedStream:
         Raises ProtocolError for a malformed frame.
         """
         while True:
-            piece = self._reader.next_piece()
+            piece = self._reader.next_frame_content()
             if piece:
                 return piece
             if piece is None:

@@ -55,20 +55,20 @@ class SecureStream:
             try:
                 self.tls.do_handshake()
             except ssl.SSLWantReadError:
-                await self.send_rest()
-                await self._take()
+                await self.send_remaining_bytes()
+                await self._receive_ciphertext()
             except ssl.SSLError as error:
                 with suppress(trio.BrokenResourceError), trio.move_on_after(FINISH_SECONDS_MAX):
-                    await self.send_rest()
+                    await self.send_remaining_bytes()
                 raise trio.BrokenResourceError(f"TLS: {error}") from error
             else:
                 break
         if self.tls.version() != "TLSv1.3":
-            await self.send_rest()
+            await self.send_remaining_bytes()
         # With TLS 1.3 the pending bytes are session tickets. They are sent with the first answer,
         # because not every client reads before it has asked for something.
 
-    async def _take(self) -> None:
+    async def _receive_ciphertext(self) -> None:
         data = await self._stream.receive_some(DECRYPT_CHUNK_BYTES)
         if data:
             self._came.write(data)
@@ -76,14 +76,16 @@ class SecureStream:
             self._came.write_eof()
 
     @property
-    def sends_at_once(self) -> bool:
+    def can_send_nowait(self) -> bool:
         """Whether sending without waiting is possible, which needs a plain socket underneath."""
         return self._socket is not None
 
-    takes_files = sends_at_once
+    can_send_from_file = can_send_nowait
 
-    def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
-        """Encrypt and send without waiting. Return False if `send_rest` has to finish."""
+    def send_nowait(self, data: bytes | bytearray | memoryview) -> bool:
+        """Encrypt and send without waiting. Return False if `send_remaining_bytes` has to
+        finish.
+        """
         self._encrypt(data)
         if self._socket is None:
             return False
@@ -94,7 +96,7 @@ class SecureStream:
         self._leaves.write(leaves[sent:])
         return False
 
-    async def send_rest(self) -> None:
+    async def send_remaining_bytes(self) -> None:
         """Send the encrypted bytes that are still pending."""
         if leaves := self._leaves.read():
             await self._stream.send_all(leaves)
@@ -104,7 +106,7 @@ class SecureStream:
         view = memoryview(data)
         for start in range(0, len(view), ENCRYPT_CHUNK_BYTES):
             self._encrypt(view[start : start + ENCRYPT_CHUNK_BYTES])
-            await self.send_rest()
+            await self.send_remaining_bytes()
 
     def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
         view = memoryview(data)
@@ -123,7 +125,7 @@ class SecureStream:
             try:
                 return self.tls.read(max_bytes or DECRYPT_CHUNK_BYTES)
             except ssl.SSLWantReadError:
-                await self._take()
+                await self._receive_ciphertext()
             except ssl.SSLEOFError:
                 return b""
             except ssl.SSLError as error:

@@ -59,22 +59,24 @@ class SendsAtOnce(Protocol):
     """A stream that can send without waiting."""
 
     @property
-    def sends_at_once(self) -> bool:
-        """Whether `send_at_once` can send anything on this connection."""
+    def can_send_nowait(self) -> bool:
+        """Whether `send_nowait` can send anything on this connection."""
         ...
 
     @property
-    def takes_files(self) -> bool:
+    def can_send_from_file(self) -> bool:
         """Whether packets may be sent straight from a file, in pieces that ignore packet
         boundaries.
         """
         ...
 
-    def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
-        """Send as much as the socket accepts. Return False if bytes remain for `send_rest`."""
+    def send_nowait(self, data: bytes | bytearray | memoryview) -> bool:
+        """Send as much as the socket accepts. Return False if bytes remain for
+        `send_remaining_bytes`.
+        """
         ...
 
-    async def send_rest(self) -> None: ...
+    async def send_remaining_bytes(self) -> None: ...
 
 
 def socket_of(stream: Stream) -> trio.socket.SocketType | None:
@@ -103,19 +105,19 @@ class _PlainStream:
         self._rest: bytes | bytearray | memoryview = b""
 
     @property
-    def sends_at_once(self) -> bool:
+    def can_send_nowait(self) -> bool:
         return self._socket is not None
 
-    takes_files = sends_at_once
+    can_send_from_file = can_send_nowait
 
-    def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
+    def send_nowait(self, data: bytes | bytearray | memoryview) -> bool:
         sent = send_without_waiting(self._socket, data) if self._socket is not None else 0
         if sent == len(data):
             return True
         self._rest = memoryview(data)[sent:]
         return False
 
-    async def send_rest(self) -> None:
+    async def send_remaining_bytes(self) -> None:
         rest, self._rest = self._rest, b""
         await self._stream.send_all(rest)
 
@@ -144,8 +146,9 @@ class ThreadRunner(Protocol):
 class SendingSink:
     """The output of a dump. Each buffer contains whole packets with their sequence numbers.
 
-    A cancelled send first completes its buffer. Call `hurry` before you cancel, to limit that to a
-    second. `is_broken` is set after a failed send: the replica may have half a packet.
+    A cancelled send first completes its buffer. Call `shorten_send_timeout` before you cancel, to
+    limit that to a second. `is_broken` is set after a failed send: the replica may have half a
+    packet.
     """
 
     def __init__(self, stream: Stream) -> None:
@@ -166,8 +169,8 @@ class SendingSink:
         """Send a buffer. Raises trio.BrokenResourceError when the client is gone or too slow."""
         if len(buffers) > NONBLOCKING_SEND_BYTES_MAX:
             await self._send_shielded(partial(self._stream.send_all, buffers))
-        elif not self.send_at_once(buffers):
-            await self.send_rest()
+        elif not self.send_nowait(buffers):
+            await self.send_remaining_bytes()
         elif self._sent_at_once < YIELD_AFTER_BYTES:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
@@ -175,38 +178,39 @@ class SendingSink:
             await trio.lowlevel.checkpoint()
 
     @property
-    def sends_at_once(self) -> bool:
+    def can_send_nowait(self) -> bool:
         """Whether a small buffer can be sent without waiting."""
-        return self._direct.sends_at_once
+        return self._direct.can_send_nowait
 
-    def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool:
-        """Send a small buffer without waiting. Return False if bytes remain; then call `send_rest`.
+    def send_nowait(self, buffer: bytes | bytearray | memoryview) -> bool:
+        """Send a small buffer without waiting. Return False if bytes remain; then call
+        `send_remaining_bytes`.
 
         Bytes remain only if the socket is full. When a thousand replicas get each transaction, a
         trip through the event loop costs more than the sending.
         """
         self.is_broken = True
         self._sent_at_once += len(buffer)
-        if self._direct.send_at_once(buffer):
+        if self._direct.send_nowait(buffer):
             self.is_broken = False
         return not self.is_broken
 
-    async def send_rest(self) -> None:
-        """Send the bytes that `send_at_once` left over, waiting as `send` does."""
-        await self._send_shielded(self._direct.send_rest)
+    async def send_remaining_bytes(self) -> None:
+        """Send the bytes that `send_nowait` left over, waiting as `send` does."""
+        await self._send_shielded(self._direct.send_remaining_bytes)
 
     @property
-    def takes_files(self) -> bool:
+    def can_send_from_file(self) -> bool:
         """Whether `send_file` is possible: over a socket, with or without TLS."""
-        return self._direct.takes_files
+        return self._direct.can_send_from_file
 
     async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None:
-        """Send packets from a file. Call this only if `takes_files` is true.
+        """Send packets from a file. Call this only if `can_send_from_file` is true.
 
         Besides the errors of `send`, this raises a KingbusError if the file cannot be opened.
         Nothing was sent then.
         """
-        assert self.takes_files
+        assert self.can_send_from_file
         connection = self.connection
         sending = (
             _BufferedFileSender(packets, self._stream)
@@ -234,7 +238,7 @@ class SendingSink:
             )
         await trio.lowlevel.checkpoint_if_cancelled()
 
-    def hurry(self) -> None:
+    def shorten_send_timeout(self) -> None:
         """Shorten the time limit for sending, because the dump is being ended.
 
         The shorter limit applies to the current buffer, and to the second part of a packet that is

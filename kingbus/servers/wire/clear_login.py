@@ -9,7 +9,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.servers.errors import SourceRefusedError
-from kingbus.servers.wire.parsec import PLUGIN as PARSEC
+from kingbus.servers.wire.parsec import PARSEC_PLUGIN_NAME as PARSEC
 
 SEND_PASSWORD_OPTION: Final = "--send-password"
 VERIFYING_TLS_MODES: Final = frozenset({"verify-ca", "verify-identity"})

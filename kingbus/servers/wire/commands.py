@@ -28,7 +28,7 @@ REPORT_HOST_BYTES_MAX: Final = 60
 """The longest host name that a server accepts from a replica in COM_REGISTER_SLAVE."""
 
 
-def by_gtid(point: ResumePoint) -> ResumePoint:
+def to_gtid_resume_point(point: ResumePoint) -> ResumePoint:
     """Change where the relay resumes replication from a file and position to its executed GTID set.
 
     This is for a source that no longer has the binlog file under the name that the relay knows.
@@ -45,7 +45,7 @@ def resume_point_for_file_start(point: ResumePoint) -> ResumePoint:
     This is needed if the source began a dump in the middle of a file whose beginning the relay does
     not have.
     """
-    return replace(by_gtid(point), file_name="")
+    return replace(to_gtid_resume_point(point), file_name="")
 
 
 def dump_from_file_start_command(file_name: str, *, server_id: int) -> tuple[int, bytes]:

@@ -33,7 +33,7 @@ class CompressedSocket:
         self._sequence = 0
 
     @property
-    def plain(self) -> socket.socket:
+    def underlying_socket(self) -> socket.socket:
         """The wrapped socket, over which the compressed frames are sent and received."""
         return self._socket
 
@@ -51,7 +51,7 @@ class CompressedSocket:
         """
         view = memoryview(room)
         while not self._left:
-            piece = self._reader.next_piece()
+            piece = self._reader.next_frame_content()
             if piece is None:
                 count = self._socket.recv_into(self._room)
                 if not count:

@@ -27,7 +27,7 @@ from kingbus.servers.wire.clear_login import (
     password_demand_of_plugin,
 )
 from kingbus.servers.wire.compressed_socket import CompressedSocket
-from kingbus.servers.wire.parsec import PLUGIN, ParsecLogin
+from kingbus.servers.wire.parsec import PARSEC_PLUGIN_NAME, ParsecLogin
 
 CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
@@ -73,7 +73,7 @@ class LoginProgress:
     is_greeted: bool = False
 
     @contextmanager
-    def noted(self) -> Iterator[None]:
+    def track_current_login(self) -> Iterator[None]:
         """Record in this object the progress of the login that the current task makes inside the
         context.
         """
@@ -102,9 +102,9 @@ class PasswordGuardConnection(Connection):
         self._is_trusted = is_trusted
         self._tls_mode = tls_mode
         self._is_logging_in = False
-        super().__init__(auth_plugin_map={PLUGIN: ParsecLogin}, **options)
+        super().__init__(auth_plugin_map={PARSEC_PLUGIN_NAME: ParsecLogin}, **options)
 
-    def _check(self, demand: PasswordDemand) -> None:
+    def _check_password_demand(self, demand: PasswordDemand) -> None:
         if self.password:
             check_password_may_be_sent(
                 demand,
@@ -123,7 +123,7 @@ class PasswordGuardConnection(Connection):
         # Check before the handshake response if the plugin is sha256_password, because it sends the
         # password in that first response.
         if self._auth_plugin_name == "sha256_password":
-            self._check(PasswordDemand.PASSWORD)
+            self._check_password_demand(PasswordDemand.PASSWORD)
         self._is_logging_in = True
         try:
             super()._request_authentication()  # type: ignore[misc]
@@ -131,13 +131,13 @@ class PasswordGuardConnection(Connection):
             self._is_logging_in = False
 
     def _process_auth(self, plugin_name: bytes, *rest: Any) -> Any:
-        self._check(password_demand_of_plugin(plugin_name.decode("latin-1")))
+        self._check_password_demand(password_demand_of_plugin(plugin_name.decode("latin-1")))
         return super()._process_auth(plugin_name, *rest)  # type: ignore[misc]
 
     def _read_packet(self, *kind: Any) -> Any:
         packet = super()._read_packet(*kind)  # type: ignore[no-untyped-call]
         if self._is_logging_in and packet.get_all_data().startswith(_FULL_AUTH_REQUEST_PACKET):
-            self._check(PasswordDemand.PASSWORD)
+            self._check_password_demand(PasswordDemand.PASSWORD)
         return packet
 
 
@@ -202,9 +202,9 @@ class ClientProxyConnection(PasswordGuardConnection):
         """
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
-            if collation == CHARSET_UTF8MB4 and parse_server_version(version).is_mariadb_or_before(
-                8
-            ):
+            if collation == CHARSET_UTF8MB4 and parse_server_version(
+                version
+            ).is_mariadb_or_mysql_before(8):
                 # Use utf8mb4_general_ci on MariaDB and on MySQL before 8.0, which lack the
                 # collation that the relay's greeting offers.
                 collation = _UTF8MB4_GENERAL_CI_ID

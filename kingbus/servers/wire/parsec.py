@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from kingbus.servers.errors import SourceRefusedError
 
-PLUGIN: Final = "parsec"
+PARSEC_PLUGIN_NAME: Final = "parsec"
 NONCE_BYTES: Final = 32
 DERIVED_KEY_BYTES: Final = 32
 
@@ -54,7 +54,8 @@ def compute_parsec_response(password: bytes, salt: bytes, *, theirs: bytes, own:
     """
     if len(salt) <= 2 or salt[0] != _PBKDF2_METHOD_BYTE or salt[1] > _PBKDF2_DOUBLINGS_MAX:
         raise SourceRefusedError(
-            f"the source's authentication plugin {PLUGIN} asks for an unknown method of key "
+            f"the source's authentication plugin {PARSEC_PLUGIN_NAME} "
+            "asks for an unknown method of key "
             "derivation"
         )
     rounds = _PBKDF2_ROUNDS_MIN << salt[1]

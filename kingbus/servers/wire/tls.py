@@ -16,14 +16,14 @@ from pathlib import Path
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import (
-    Authorities,
+    CaCertificateBundle,
     CertificateError,
     CertificatePair,
     read_authorities,
     read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import CertificateState, ReloadedFiles
-from kingbus.servers.errors import SourceUnfitError
+from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.wire.driver import create_bare_tls_context
 
 _log = get_logger("source")
@@ -32,27 +32,35 @@ _log = get_logger("source")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _LoadedTlsFiles:
     context: ssl.SSLContext
-    pair: CertificatePair | None
-    authorities: Authorities | None
+    client_certificate: CertificatePair | None
+    authorities: CaCertificateBundle | None
 
     @property
-    def state(self) -> CertificateState:
+    def certificate_state(self) -> CertificateState:
         """The state of the client certificate, or of the CA file if there is no client
         certificate.
         """
-        if self.pair is not None:
+        if self.client_certificate is not None:
             return CertificateState(
-                use="source", file=str(self.pair.cert), expires=self.pair.expires
+                certificate_purpose="source",
+                file=str(self.client_certificate.cert),
+                expires=self.client_certificate.expires,
             )
         assert self.authorities is not None, "there is a file"
-        return CertificateState(use="source", file=str(self.authorities.path))
+        return CertificateState(certificate_purpose="source", file=str(self.authorities.path))
 
-    def outdated(self, now: datetime) -> str:
+    def describe_invalid_certificate(self, now: datetime) -> str:
         """Return a message that names a certificate file which has expired or is not valid yet, or
         an empty string.
         """
-        own = self.pair.outdated(now) if self.pair is not None else ""
-        return own or (self.authorities.outdated(now) if self.authorities is not None else "")
+        own = (
+            self.client_certificate.validity_problem(now)
+            if self.client_certificate is not None
+            else ""
+        )
+        return own or (
+            self.authorities.validity_problem(now) if self.authorities is not None else ""
+        )
 
 
 class SourceTlsContextCache:
@@ -66,15 +74,15 @@ class SourceTlsContextCache:
         self._lock = threading.Lock()
 
     def context(self, tls: TlsOptions) -> ssl.SSLContext:
-        """Return the TLS context for a connection. Raises SourceUnfitError if its files were never
-        usable.
+        """Return the TLS context for a connection. Raises ReplicationImpossibleError if its files
+        were never usable.
         """
         if not (tls.ca or tls.cert):
             return create_bare_tls_context(tls)
         try:
             return self._load_or_refresh_files(tls).value.context
         except CertificateError as error:
-            raise SourceUnfitError(
+            raise ReplicationImpossibleError(
                 f"cannot load the files for TLS towards the source: {error}"
             ) from None
 
@@ -107,11 +115,14 @@ class SourceTlsContextCache:
         """List the states of the client certificates, and of all files that have problems."""
         with self._lock:
             found = [
-                replace(each.value.state, problem=each.problem, is_outdated=each.is_outdated)
+                replace(
+                    each.value.certificate_state, problem=each.problem, is_outdated=each.is_outdated
+                )
                 for each in self._kept.values()
             ]
             found += [
-                CertificateState(use="source", problem=each) for each in self._problems.values()
+                CertificateState(certificate_purpose="source", problem=each)
+                for each in self._problems.values()
             ]
         return [each for each in found if each.expires is not None or each.problem]
 
@@ -124,7 +135,10 @@ class SourceTlsContextCache:
             return kept
         files = [Path(each) for each in (tls.ca, tls.cert, tls.key) if each]
         kept = ReloadedFiles(
-            "tls.source", files, partial(_load_tls_files, tls), _LoadedTlsFiles.outdated
+            "tls.source",
+            files,
+            partial(_load_tls_files, tls),
+            _LoadedTlsFiles.describe_invalid_certificate,
         )
         with self._lock:
             return self._kept.setdefault(key, kept)
@@ -143,4 +157,4 @@ def _load_tls_files(tls: TlsOptions) -> _LoadedTlsFiles:
     if tls.cert:
         pair = read_certificate_and_key(Path(tls.cert), Path(tls.key or tls.cert))
         pair.load_into(context)
-    return _LoadedTlsFiles(context=context, pair=pair, authorities=authorities)
+    return _LoadedTlsFiles(context=context, client_certificate=pair, authorities=authorities)

@@ -22,14 +22,14 @@ from kingbus.servers.semi_sync import (
     unsafe_commits_problem,
     unsafe_settings,
 )
-from kingbus.servers.server_info import GTID, SourceInfo, source_setting_warnings
+from kingbus.servers.server_info import GTID_MODE, SourceInfo, source_setting_warnings
 from kingbus.servers.survey import SourceSurvey
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
-    Context,
+    RelaySourceState,
     ServerReport,
-    StoredState,
-    decide,
+    SourceDecisionContext,
+    decide_source_action,
     list_blocking_settings,
 )
 from kingbus.texts import without_backticks
@@ -40,10 +40,10 @@ RETENTION_SECONDS_MIN: Final = 86400.0
 _RELAY_SERVER_ID_RANGE: Final = range(1 << 30, 1 << 31)
 """The range from which relays choose their own server ids."""
 
-OK: Final = "ok"
-WARNING: Final = "warning"
-ERROR: Final = "error"
-UNKNOWN: Final = "unknown"
+VERDICT_OK: Final = "ok"
+VERDICT_WARNING: Final = "warning"
+VERDICT_ERROR: Final = "error"
+VERDICT_UNKNOWN: Final = "unknown"
 """The verdict on a setting that the user lacks the privilege to see.
 
 This is not a warning, since such a setting is seldom wrong and the relay works without seeing it.
@@ -60,14 +60,14 @@ _RDS_SET_RETENTION_SQL: Final = "CALL mysql.rds_set_configuration('binlog retent
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Check:
+class SettingCheckResult:
     """The result of checking one server setting. If the value is right, `problem` is empty and
     `hint` is only advice.
     """
 
     name: str
     value: str
-    verdict: str = OK
+    verdict: str = VERDICT_OK
     problem: str = ""
     hint: str = ""
     wanted: Mapping[str, str] = field(default_factory=dict)
@@ -82,22 +82,26 @@ def check_source_settings(
     *,
     clock: float,
     own_id: int = 0,
-    mode: str = GTID,
+    mode: str = GTID_MODE,
     flavor: str = "",
-) -> list[Check]:
+) -> list[SettingCheckResult]:
     """Run all checks of a source's settings, for a login that is allowed to replicate.
 
     `clock` is the local time at which the source reported its own time. `own_id` is the relay's
     server id, or 0 if not chosen yet. `flavor` is the expected server flavor, if any.
     """
     config = SourceConfig(mode=mode, flavor=flavor)
-    known = StoredState(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
+    known = RelaySourceState(
+        config=config, choice=SourceChoice(address=info.address), relay_server_id=own_id
+    )
     refused = dict(list_blocking_settings(known, info))
-    decision = decide(known, ServerReport(address=info.address, info=info), Context())
-    if decision.code == Code.CUT_OFF:
+    decision = decide_source_action(
+        known, ServerReport(address=info.address, info=info), SourceDecisionContext()
+    )
+    if decision.code == SourceDecisionCode.CUT_OFF:
         refused["replication_group"] = decision.cause
     return [
-        replace(check, verdict=ERROR, problem=refused[check.name])
+        replace(check, verdict=VERDICT_ERROR, problem=refused[check.name])
         if check.name in refused
         else check
         for check in _run_setting_checks(info, survey, clock=clock, own_id=own_id)
@@ -106,10 +110,10 @@ def check_source_settings(
 
 def _run_setting_checks(
     info: SourceInfo, survey: SourceSurvey, *, clock: float, own_id: int
-) -> Iterator[Check]:
+) -> Iterator[SettingCheckResult]:
     is_mariadb = info.flavor == MARIADB
-    yield Check(name="version", value=info.version)
-    yield Check(
+    yield SettingCheckResult(name="version", value=info.version)
+    yield SettingCheckResult(
         name="log_bin",
         value="ON" if info.has_binlog else "OFF",
         hint="" if info.has_binlog else _binlog_hint(info, survey),
@@ -121,7 +125,7 @@ def _run_setting_checks(
         yield _check_gtid_strict_mode(info, survey)
     else:
         yield _check_gtid_mode(info, survey)
-        yield Check(name="server_uuid", value=info.server_uuid)
+        yield SettingCheckResult(name="server_uuid", value=info.server_uuid)
     yield _check_server_id(info, survey, own_id)
     if not info.has_binlog:
         return  # Skip the remaining checks, which all concern the binary log.
@@ -154,7 +158,7 @@ def _binlog_hint(info: SourceInfo, survey: SourceSurvey) -> str:
     return "Set log_bin in the source's configuration file, and restart the source."
 
 
-def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
+def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
     value = info.gtid_mode.upper() or "OFF"
     steps = (
         "Online, step by step: SET GLOBAL enforce_gtid_consistency = ON, then gtid_mode = "
@@ -167,21 +171,21 @@ def _check_gtid_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
             "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
         )
     if value == "ON":
-        return Check(name="gtid_mode", value=value)
+        return SettingCheckResult(name="gtid_mode", value=value)
     wanted = _my_cnf_options_unless_managed(
         info, survey, gtid_mode="ON", enforce_gtid_consistency="ON"
     )
-    return Check(name="gtid_mode", value=value, hint=steps, wanted=wanted)
+    return SettingCheckResult(name="gtid_mode", value=value, hint=steps, wanted=wanted)
 
 
-def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
+def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
     value = survey.variables.get("gtid_strict_mode", "")
     if value != "OFF":
-        return Check(name="gtid_strict_mode", value=value)
-    return Check(
+        return SettingCheckResult(name="gtid_strict_mode", value=value)
+    return SettingCheckResult(
         name="gtid_strict_mode",
         value=value,
-        verdict=WARNING,
+        verdict=VERDICT_WARNING,
         problem="a write at a replica may reuse a GTID sequence number, and replicas with "
         "gtid_strict_mode=ON stop at that transaction",
         hint=_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
@@ -189,65 +193,67 @@ def _check_gtid_strict_mode(info: SourceInfo, survey: SourceSurvey) -> Check:
     )
 
 
-def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Check:
+def _check_server_id(info: SourceInfo, survey: SourceSurvey, own_id: int) -> SettingCheckResult:
     other = (survey.replicas or {}).get(own_id, "") if own_id else ""
     value = str(info.server_id)
     if info.server_id == 0:
-        return Check(
+        return SettingCheckResult(
             name="server_id",
             value=value,
             hint="Set server_id in the source's configuration file, and restart the source.",
         )
     if info.server_id == own_id:
-        return Check(name="server_id", value=value, hint="Choose another --server-id.")
+        return SettingCheckResult(name="server_id", value=value, hint="Choose another --server-id.")
     if other:
-        return Check(
+        return SettingCheckResult(
             name="server_id",
             value=value,
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem=f"the source's replica at {other} already uses the relay's server id {own_id}",
             hint="Unless that replica is this relay itself, choose another --server-id.",
         )
     if own_id and survey.replicas is None:
         right = "REPLICATION MASTER ADMIN" if info.flavor == MARIADB else "REPLICATION SLAVE"
-        return Check(
+        return SettingCheckResult(
             name="server_id",
             value=value,
-            verdict=UNKNOWN,
+            verdict=VERDICT_UNKNOWN,
             problem="this user may not list the source's replicas, to check whether one has "
             f"the relay's server id {own_id}",
             hint=_grant_hint(right),
         )
-    return Check(name="server_id", value=value)
+    return SettingCheckResult(name="server_id", value=value)
 
 
-def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
+def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingCheckResult]:
     name = "replication_group"
     if info.is_galera:
-        yield Check(name=name, value="Galera")
+        yield SettingCheckResult(name=name, value="Galera")
     elif info.group is not None and (info.group.members or info.group.problem):
-        yield Check(name=name, value=", ".join(info.group.members))
-    elif info.group is not None and info.group.is_outside:
-        yield Check(
+        yield SettingCheckResult(name=name, value=", ".join(info.group.members))
+    elif info.group is not None and info.group.is_writable_outside_group:
+        yield SettingCheckResult(
             name=name,
             value="stopped",
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem=f"{OUTSIDE_GROUP_REASON}: the other group members never get those transactions",
             hint="Run START GROUP_REPLICATION on the server, unless it has left the group on "
             "purpose.",
         )
     elif info.group is None and survey.variables.get("group_replication_group_name"):
-        yield Check(
+        yield SettingCheckResult(
             name=name,
             value="unknown",
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem="this user may not see the replication group's members, so the relay "
             "cannot follow them when the source fails",
             hint="GRANT SELECT ON performance_schema.replication_group_members TO this user",
         )
 
 
-def _check_log_replica_updates(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
+def _check_log_replica_updates(
+    info: SourceInfo, survey: SourceSurvey
+) -> Iterator[SettingCheckResult]:
     """Check that the server logs the transactions that it applies as a replica.
 
     A MariaDB server needs that even if it does not replicate yet, because it cannot be promoted
@@ -260,12 +266,12 @@ def _check_log_replica_updates(info: SourceInfo, survey: SourceSurvey) -> Iterat
     if value == "OFF" and info.flavor == MARIADB:
         problems.append(_UNLOGGED_REPLICA_PROBLEM)
     if not problems:
-        yield Check(name=name, value=value)
+        yield SettingCheckResult(name=name, value=value)
         return
-    yield Check(
+    yield SettingCheckResult(
         name=name,
         value=value,
-        verdict=WARNING,
+        verdict=VERDICT_WARNING,
         problem="; ".join(problems),
         hint=f"Set {name} = ON in the source's configuration file, and restart the source.",
         wanted=_my_cnf_options_unless_managed(info, survey, **{name: "ON"}),
@@ -286,42 +292,44 @@ _RECOMMENDED_BINLOG_VALUES: Final = {
 """Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
-def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
+def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingCheckResult]:
     """Check the settings that decide what the binary log contains."""
     for name, (right, problem) in _RECOMMENDED_BINLOG_VALUES.items():
         yield from _check_variable(info, survey, name, right, problem)
     yield from _check_binlog_row_metadata(info, survey)
     if survey.filters is None:
-        yield Check(
+        yield SettingCheckResult(
             name="binlog_filters",
             value="",
-            verdict=UNKNOWN,
+            verdict=VERDICT_UNKNOWN,
             problem="this user lacks the privilege to see whether the source has "
             "binlog_do_db or binlog_ignore_db set",
             hint=_grant_hint("BINLOG MONITOR" if info.flavor == MARIADB else "REPLICATION CLIENT"),
         )
         return
     for name, databases in survey.filters.items():
-        yield Check(
+        yield SettingCheckResult(
             name=name,
             value=databases,
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem="changes of some databases are not in the source's binary log, so "
             "replicas never get them",
             hint=f"Remove {name} from the source's configuration file, and restart the source.",
         )
 
 
-def _check_binlog_row_metadata(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
+def _check_binlog_row_metadata(
+    info: SourceInfo, survey: SourceSurvey
+) -> Iterator[SettingCheckResult]:
     """Advise logging column names with binlog_row_metadata=FULL. This is not a warning, since most
     undos work without the names.
     """
     name = "binlog_row_metadata"
     value = survey.variables.get(name, "").upper()
     if value == "FULL":
-        yield Check(name=name, value=value)
+        yield SettingCheckResult(name=name, value=value)
     elif value:
-        yield Check(
+        yield SettingCheckResult(
             name=name,
             value=value,
             hint="With FULL, an undo can match the logged columns by name after an ALTER TABLE: "
@@ -330,13 +338,13 @@ def _check_binlog_row_metadata(info: SourceInfo, survey: SourceSurvey) -> Iterat
         )
 
 
-def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
+def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
     name = "retention"
     if survey.is_rds and survey.rds_retention is None:
-        return Check(
+        return SettingCheckResult(
             name=name,
             value="unknown",
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem="this user lacks the privilege to see how long Amazon RDS keeps binary logs",
             hint="Query the binlog retention as the RDS administrator: CALL "
             "mysql.rds_show_configuration",
@@ -348,10 +356,10 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
         hint = _RDS_SET_RETENTION_SQL
         if not survey.rds_retention.isdecimal():
             is_aurora = seconds != expiry.NO_BINLOG_RETENTION
-            return Check(
+            return SettingCheckResult(
                 name=name,
                 value="binlog retention hours: NULL",
-                verdict=WARNING if is_aurora else ERROR,
+                verdict=VERDICT_WARNING if is_aurora else VERDICT_ERROR,
                 problem=_NO_RETENTION_PROBLEM,
                 hint=hint,
             )
@@ -363,21 +371,21 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
         hint = _set_variable_hint(info, survey, setting, str(advised))
         wanted = _my_cnf_options_unless_managed(info, survey, **{setting: str(advised)})
     if seconds == expiry.NO_BINLOG_RETENTION:
-        return Check(
+        return SettingCheckResult(
             name=name,
             value=f"{setting}: 0",
-            verdict=ERROR,
+            verdict=VERDICT_ERROR,
             problem=_NO_RETENTION_PROBLEM,
             hint=hint,
         )
     if not seconds:
-        return Check(name=name, value="until purged")
+        return SettingCheckResult(name=name, value="until purged")
     if seconds >= RETENTION_SECONDS_MIN:
-        return Check(name=name, value=_format_duration(seconds))
-    return Check(
+        return SettingCheckResult(name=name, value=_format_duration(seconds))
+    return SettingCheckResult(
         name=name,
         value=_format_duration(seconds),
-        verdict=WARNING,
+        verdict=VERDICT_WARNING,
         problem="if the relay is disconnected for longer than this, the source purges binlog "
         "files that the relay still needs",
         hint=hint,
@@ -385,19 +393,23 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceSurvey) -> Check:
     )
 
 
-def _check_durability_settings(info: SourceInfo, survey: SourceSurvey) -> Iterator[Check]:
+def _check_durability_settings(
+    info: SourceInfo, survey: SourceSurvey
+) -> Iterator[SettingCheckResult]:
     problem = "if its machine crashes, it may lose transactions that replicas already have"
     for name in ("sync_binlog", "innodb_flush_log_at_trx_commit"):
         yield from _check_variable(info, survey, name, "1", problem)
 
 
-def _check_semi_sync_settings(info: SourceInfo, survey: SourceSurvey, own_id: int) -> Check:
+def _check_semi_sync_settings(
+    info: SourceInfo, survey: SourceSurvey, own_id: int
+) -> SettingCheckResult:
     """Check whether the server's semi-sync settings would make its confirmed commits safe in a
     relay with `--semi-sync`.
     """
     name, semi_sync = "semi_sync", survey.semi_sync
     if semi_sync is None or not semi_sync.is_enabled:
-        return Check(
+        return SettingCheckResult(
             name=name,
             value="not installed" if semi_sync is None else "OFF",
             hint="After `kingbus source semi-sync on`, a dying source loses no confirmed commit.",
@@ -411,49 +423,51 @@ def _check_semi_sync_settings(info: SourceInfo, survey: SourceSurvey, own_id: in
     # say which of its replicas acknowledge.
     moving = BEFORE_MOVING_REPLICA_ADVICE if semi_sync.clients and are_relays != [True] else ""
 
-    def warning(value: str, problem: str, hint: str) -> Check:
+    def warning(value: str, problem: str, hint: str) -> SettingCheckResult:
         problem = f"{problem}. {moving}" if moving else problem
-        return Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
+        return SettingCheckResult(
+            name=name, value=value, verdict=VERDICT_WARNING, problem=problem, hint=hint
+        )
 
     broken = unsafe_commits_problem(info.address, semi_sync, others=semi_sync.clients - has_relay)
     if broken is not None:
         return warning("ON", broken.text, without_backticks(broken.advice))
     if found := list(unsafe_settings(semi_sync, is_in_group=bool(info.group_name))):
         return warning(
-            ", ".join(["ON", *(loophole.shown for loophole in found)]),
+            ", ".join(["ON", *(loophole.display_value for loophole in found)]),
             "; ".join(loophole.effect for loophole in found),
             "; ".join(
                 _set_variable_hint(
-                    info, survey, semi_sync.variable(loophole.setting), loophole.remedy
+                    info, survey, semi_sync.variable_name_for(loophole.setting), loophole.remedy
                 )
                 for loophole in found
             ),
         )
-    return Check(name=name, value="ON", hint=moving)
+    return SettingCheckResult(name=name, value="ON", hint=moving)
 
 
-def _check_tls_encryption(info: SourceInfo, survey: SourceSurvey) -> Check:
+def _check_tls_encryption(info: SourceInfo, survey: SourceSurvey) -> SettingCheckResult:
     if survey.encryption or Address.parse(info.address).is_loopback:
-        return Check(name="tls", value=survey.encryption or "off")
-    return Check(
+        return SettingCheckResult(name="tls", value=survey.encryption or "off")
+    return SettingCheckResult(
         name="tls",
         value="off",
-        verdict=WARNING,
+        verdict=VERDICT_WARNING,
         problem="the source's data is sent unencrypted",
         hint="Give the source a certificate (ssl_cert, ssl_key), and do not use --tls disabled.",
     )
 
 
-def _check_clock_skew(info: SourceInfo, clock: float) -> Check:
+def _check_clock_skew(info: SourceInfo, clock: float) -> SettingCheckResult:
     difference = info.clock - clock
     value = f"{difference:+.0f} s" if abs(difference) >= 1 else "0 s"
     if abs(difference) <= CLOCK_SKEW_SECONDS_MAX:
-        return Check(name="clock", value=value)
+        return SettingCheckResult(name="clock", value=value)
     way = "ahead of" if difference > 0 else "behind"
-    return Check(
+    return SettingCheckResult(
         name="clock",
         value=value,
-        verdict=WARNING,
+        verdict=VERDICT_WARNING,
         problem=f"the source's time is off: its clock is {abs(difference):.0f} s {way} this "
         "machine's, so the reported replication lag is wrong",
         hint="Synchronise both with a time server.",
@@ -462,18 +476,18 @@ def _check_clock_skew(info: SourceInfo, clock: float) -> Check:
 
 def _check_variable(
     info: SourceInfo, survey: SourceSurvey, name: str, right: str, problem: str
-) -> Iterator[Check]:
+) -> Iterator[SettingCheckResult]:
     """Yield the result of checking one server variable: OK if it has the recommended value `right`,
     and otherwise a warning with the text `problem`. Yield nothing if the server lacks the variable.
     """
     value = survey.variables.get(name, "").upper()
     if value == right:
-        yield Check(name=name, value=value)
+        yield SettingCheckResult(name=name, value=value)
     elif value:
-        yield Check(
+        yield SettingCheckResult(
             name=name,
             value=value,
-            verdict=WARNING,
+            verdict=VERDICT_WARNING,
             problem=problem,
             hint=_set_variable_hint(info, survey, name, right),
             wanted=_my_cnf_options_unless_managed(info, survey, **{name: right}),

@@ -23,14 +23,18 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
 from kingbus.servers.server_info import SourceInfo, placeholder_source_info, source_setting_warnings
 from kingbus.servers.wire.clear_login import SEND_PASSWORD_OPTION, PasswordWithheldError
-from kingbus.source.choice.codes import Code
-from kingbus.source.choice.decision import Context, find_missing_gtids, list_blocking_settings
-from kingbus.source.choice.fitness import Judgement, Verdict, rank_for_failover
+from kingbus.source.choice.codes import SourceDecisionCode
+from kingbus.source.choice.decision import (
+    SourceDecisionContext,
+    find_missing_gtids,
+    list_blocking_settings,
+)
+from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict, rank_for_failover
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.inquiry import (
-    ExaminationResult,
-    Inquiry,
-    Login,
+    ServerExamination,
+    SourceExaminer,
+    SourceLoginParameters,
     examine_until_server_ready,
 )
 from kingbus.source.choice.records import SourceRecords
@@ -69,14 +73,14 @@ actual password and is not trusted with it. `UNVERIFIED_ADDRESS_CODE` marks a ca
 address only a replica has reported.
 """
 
-_VERDICT_BY_DECISION_CODE: Final[dict[Code, Verdict]] = {
-    Code.SOURCE: "source",
-    Code.UNREACHABLE: "unreachable",
-    Code.CUT_OFF: "unreachable",
-    Code.LAGGING: "behind",
-    Code.STRAY: "behind",
-    Code.UNDRAINED: "behind",
-    Code.UNCOMPARED: "ready",
+_VERDICT_BY_DECISION_CODE: Final[dict[SourceDecisionCode, PromotionVerdict]] = {
+    SourceDecisionCode.SOURCE: "source",
+    SourceDecisionCode.UNREACHABLE: "unreachable",
+    SourceDecisionCode.CUT_OFF: "unreachable",
+    SourceDecisionCode.LAGGING: "behind",
+    SourceDecisionCode.STRAY: "behind",
+    SourceDecisionCode.UNDRAINED: "behind",
+    SourceDecisionCode.UNCOMPARED: "ready",
 }
 
 
@@ -108,20 +112,20 @@ def slow_login_hint(seconds: float) -> str:
     )
 
 
-def compared(examined: ExaminationResult) -> Judgement:
+def examination_to_assessment(examined: ServerExamination) -> PromotionAssessment:
     """Convert the decision about a failover candidate to a row of `kingbus source candidates`."""
-    known, report, decision = examined.known, examined.report, examined.decision
+    known, report, decision = examined.relay_source_state, examined.report, examined.decision
     if isinstance(report.failure, PasswordWithheldError):
-        return Judgement(
+        return PromotionAssessment(
             address=report.address,
             verdict="unchecked",
             code=PASSWORD_WITHHELD_CODE,
             reason=str(report.failure),
         )
-    found = Judgement(
+    found = PromotionAssessment(
         address=report.address,
         verdict=_VERDICT_BY_DECISION_CODE.get(
-            decision.code, "ready" if decision.pulls else "unfit"
+            decision.code, "ready" if decision.allows_replication else "unfit"
         ),
         code=decision.code.value,
         reason=decision.text,
@@ -135,18 +139,18 @@ def compared(examined: ExaminationResult) -> Judgement:
         found,
         version=info.version,
         server_uuid=info.server_uuid,
-        is_replica=report.is_attached,
+        is_replica=report.replicates_from_relay,
         missing=missing.count(),
         missing_set=missing,
-        extra_set=server_gtid_sets(info).find_gtids_missing_at_relay(
-            known.executed.union(known.before_start)
+        extra_gtids=server_gtid_sets(info).find_gtids_missing_at_relay(
+            known.executed.union(known.gtids_before_newest_file)
         ),
     )
-    if decision.pulls:
+    if decision.allows_replication:
         return replace(found, reason="; ".join(source_setting_warnings(info)), seconds_behind=0)
-    if decision.code not in {Code.LAGGING, Code.STRAY}:
+    if decision.code not in {SourceDecisionCode.LAGGING, SourceDecisionCode.STRAY}:
         return found
-    if report.is_attached:
+    if report.replicates_from_relay:
         return replace(found, reason="the server is catching up: it replicates from the relay")
     if info.is_galera or (info.group is not None and info.group.role):
         return replace(found, reason="the server lags behind its replication group")
@@ -158,11 +162,11 @@ def compared(examined: ExaminationResult) -> Judgement:
     )
 
 
-def unnamed(address: str) -> Judgement:
+def assess_unverified_address(address: str) -> PromotionAssessment:
     """Return an "unchecked" result for an address that only a replica has registered. Such an
     address could belong to anybody.
     """
-    return Judgement(
+    return PromotionAssessment(
         address=address,
         verdict="unchecked",
         code=UNVERIFIED_ADDRESS_CODE,
@@ -172,7 +176,7 @@ def unnamed(address: str) -> Judgement:
     )
 
 
-def add_command_hint(found: Judgement, channel: str) -> Judgement:
+def add_command_hint(found: PromotionAssessment, channel: str) -> PromotionAssessment:
     """Add the channel to the commands in a candidate's hint. An unchecked candidate gets the
     command that checks it as its hint.
     """
@@ -198,7 +202,7 @@ def add_command_hint(found: Judgement, channel: str) -> Judgement:
     )
 
 
-class Candidates:
+class SourceCandidateChecker:
     """Checks, on an operator's request, whether the relay could replicate from given database
     servers.
 
@@ -206,15 +210,17 @@ class Candidates:
     a source.
     """
 
-    def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, inquiry: SourceExaminer, records: SourceRecords
+    ) -> None:
         self._relay = relay
         self._inquiry = inquiry
         self._records = records
-        self.refused: Login | None = None
+        self.refused: SourceLoginParameters | None = None
 
-    async def examine(
-        self, login: Login, context: Context, *, waits: bool = True
-    ) -> ExaminationResult:
+    async def examine_server(
+        self, login: SourceLoginParameters, context: SourceDecisionContext, *, waits: bool = True
+    ) -> ServerExamination:
         """Decide whether the relay may replicate from a server that an operator wants to make the
         source. If the server's transactions have diverged from the relay's, record that in the Raft
         log.
@@ -223,8 +229,8 @@ class Candidates:
             login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits
         )
         if examined.decision.differs is not None:
-            await self._records.remember(examined.decision.differs)
-        if not examined.decision.pulls and examined.report.info is not None:
+            await self._records.record_divergence(examined.decision.differs)
+        if not examined.decision.allows_replication and examined.report.info is not None:
             self.refused = login
         return examined
 
@@ -242,16 +248,21 @@ class Candidates:
         can end that state.
         """
         chosen, first = self._records.choice(config).address, None
-        context = Context(health="lost", is_operator=True)
+        context = SourceDecisionContext(health="lost", is_operator=True)
         with trio.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
-                login = Login(config=config, address=address, password=Secret(password))
-                examined = await examine_until_server_ready(partial(self.examine, login, context))
+                login = SourceLoginParameters(
+                    config=config, address=address, password=Secret(password)
+                )
+                examined = await examine_until_server_ready(
+                    partial(self.examine_server, login, context)
+                )
                 decision, info = examined.decision, examined.report.info
                 if info is not None and (
-                    decision.pulls or decision.code in {Code.UNCOMPARED, Code.LOOP}
+                    decision.allows_replication
+                    or decision.code in {SourceDecisionCode.UNCOMPARED, SourceDecisionCode.LOOP}
                 ):
-                    if decision.pulls:
+                    if decision.allows_replication:
                         await self._records.settle(info.server_uuid)
                     self._inquiry.binlog_size = info.max_binlog_size
                     return info
@@ -283,14 +294,18 @@ class Candidates:
         at most 10 s, or 15 s for a slow source. Raises SourceCheckError.
         """
         address = address or self._records.choice(config).address
-        login = Login(config=config, address=address, password=Secret(password), is_trusted=True)
+        login = SourceLoginParameters(
+            config=config, address=address, password=Secret(password), is_trusted=True
+        )
         seconds = login_timeout_seconds(config, CHECK_SECONDS_MAX)
         with trio.move_on_after(seconds):
             try:
                 info = await self._inquiry.info(login)
             except KingbusError as error:
                 raise SourceCheckError(str(error), hint=error.hint) from error
-            for _, reason in list_blocking_settings(self._inquiry.known(login), info):
+            for _, reason in list_blocking_settings(
+                self._inquiry.collect_relay_source_state(login), info
+            ):
                 raise SourceCheckError(f"{address}: {reason}")
             return info
         raise SourceCheckError(
@@ -306,29 +321,31 @@ class Candidates:
             return self._inquiry.binlog_size
         return 0
 
-    async def compare(self, logins: Sequence[Login], context: Context) -> list[Judgement]:
+    async def rank_failover_candidates(
+        self, logins: Sequence[SourceLoginParameters], context: SourceDecisionContext
+    ) -> list[PromotionAssessment]:
         """Judge a failover to each server in `logins`, and return the results with the best first.
         A server with several addresses appears once.
         """
-        found: dict[str, Judgement] = {}
+        found: dict[str, PromotionAssessment] = {}
 
-        async def examine_one(login: Login) -> None:
+        async def examine_one(login: SourceLoginParameters) -> None:
             examined = await self._inquiry.examine(
                 login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=False
             )
-            found[login.address] = compared(examined)
+            found[login.address] = examination_to_assessment(examined)
 
         seconds = login_timeout_seconds(logins[0].config, CANDIDATE_QUERY_SECONDS_MAX)
         with trio.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 for login in logins:
                     nursery.start_soon(examine_one, login)
-        once: dict[str, Judgement] = {}
+        once: dict[str, PromotionAssessment] = {}
         for address in (login.address for login in logins):
-            late = Judgement(
+            late = PromotionAssessment(
                 address=address,
                 verdict="unreachable",
-                code=Code.UNREACHABLE.value,
+                code=SourceDecisionCode.UNREACHABLE.value,
                 reason=f"{address}: no answer within {seconds:.0f} s",
                 hint=f"Start the server, or check the network to it. {slow_login_hint(seconds)}",
             )
@@ -353,5 +370,5 @@ class Candidates:
         for (uuid, tag), first in list(firsts.items())[:_LAG_LOOKUP_UUIDS_MAX]:
             stored = await find_stored_transaction(self._relay, uuid, tag, first)
             if stored is not None:
-                times.append(stored[0].written)
+                times.append(stored[0].event_timestamp)
         return max(0, self._relay.state.last_event_time - min(times)) if times else None

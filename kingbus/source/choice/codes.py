@@ -7,7 +7,7 @@ from enum import StrEnum
 from kingbus.state import choice
 
 
-class Code(StrEnum):
+class SourceDecisionCode(StrEnum):
     """The reason why the relay does or does not replicate from a database server.
     `DECISION_TABLE_ROWS` in the module `decision` explains each code.
 
@@ -39,7 +39,7 @@ class Code(StrEnum):
     ABANDONED = "abandoned"
     UNPROVEN = "unproven"
     PEER = choice.REASON_EQUIVALENT_PEER
-    MOVED = choice.REASON_ADDRESS_MOVED
-    PROMOTED = choice.REASON_PROMOTED
+    MOVED = choice.REASON_ADDRESS_REASSIGNED
+    PROMOTED = choice.REASON_SERVER_PROMOTED
     FAILOVER = choice.REASON_FAILOVER
     SOURCE = "source"

@@ -22,7 +22,7 @@ from kingbus.binlog.table_map import TableMap
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.rows.layout import (
-    COMPRESSED,
+    COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_UPDATE_EVENT_TYPE,
     ROW_EVENTS,
     parse_row_event_header,
@@ -34,7 +34,9 @@ COMPARED_BYTES_MAX: Final = 64 << 10
 
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
-_INCOMPARABLE_ROW_EVENTS: Final = frozenset({PARTIAL_UPDATE_EVENT_TYPE, *COMPRESSED})
+_INCOMPARABLE_ROW_EVENTS: Final = frozenset(
+    {PARTIAL_UPDATE_EVENT_TYPE, *COMPRESSED_ROW_EVENT_TYPES}
+)
 """The row event types whose bytes depend on the server's settings. For these, only the table is
 compared.
 """
@@ -52,14 +54,14 @@ _MAINTENANCE_KEYWORDS: Final = (b"flush", b"analyze", b"optimize")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class TransactionChange:
     """One part of a transaction: a statement, or consecutive rows of one kind in one table."""
 
     kind: str
     time: int
     """When the statement began at the server that ran it first."""
     table: bytes = b""
-    form: bytes = b""
+    row_format: bytes = b""
     """The server's release series, column types and column bitmaps, which together determine how
     the rows are encoded. Two changes can be compared byte for byte only if this value is equal and
     not empty.
@@ -80,8 +82,8 @@ class TransactionSample:
 
     event: bytes
     """The transaction's GTID event, without the checksum."""
-    changes: tuple[Change, ...] = ()
-    is_whole: bool = False
+    changes: tuple[TransactionChange, ...] = ()
+    is_complete: bool = False
 
     @property
     def gtid(self) -> tuple[bytes, str, int]:
@@ -90,41 +92,41 @@ class TransactionSample:
         """
         if self.event[4] == EventType.GTID_MARIADB:
             found = MariaDBGtid.decode(self.event)
-            return found.key, "", found.sequence
+            return found.domain_server_key, "", found.sequence
         gtid = Gtid.decode(self.event, crc_bytes=0)
         return gtid.uuid, gtid.tag, gtid.number
 
     @property
-    def written(self) -> int:
+    def event_timestamp(self) -> int:
         """The Unix time at which the source wrote the transaction, by the source's clock."""
         return int.from_bytes(self.event[:4], "little")
 
     @property
-    def committed(self) -> int:
+    def original_commit_microseconds(self) -> int:
         """The original commit time in microseconds, 0 if unknown."""
         if self.event[4] == EventType.GTID_MARIADB:
             return 0
-        return Gtid.decode(self.event, crc_bytes=0).committed
+        return Gtid.decode(self.event, crc_bytes=0).original_commit_microseconds
 
     @property
     def is_empty(self) -> bool:
         """Whether the transaction changes nothing, like an injected empty transaction or a
         replication group's view change.
         """
-        return self.is_whole and not self.changes
+        return self.is_complete and not self.changes
 
     @property
     def is_housekeeping(self) -> bool:
         """Whether the whole transaction touches no application table, like a FLUSH or a
         heartbeat.
         """
-        return self.is_whole and all(each.is_housekeeping for each in self.changes)
+        return self.is_complete and all(each.is_housekeeping for each in self.changes)
 
     def __str__(self) -> str:
         return format_gtid(*self.gtid)
 
 
-class SampleReader:
+class TransactionSampleBuilder:
     """Builds a TransactionSample from the events of one transaction."""
 
     def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
@@ -135,7 +137,7 @@ class SampleReader:
         # Remember the server's release series, because versions differ in the unused bits of a row
         # image.
         self._series = ".".join(map(str, parse_server_version(server_version).series)).encode()
-        self._changes: list[Change] = []
+        self._changes: list[TransactionChange] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
         self._room = COMPARED_BYTES_MAX
         self._is_whole = False
@@ -146,10 +148,10 @@ class SampleReader:
     @property
     def sample(self) -> TransactionSample:
         return TransactionSample(
-            event=self._event, changes=tuple(self._changes), is_whole=self._is_whole
+            event=self._event, changes=tuple(self._changes), is_complete=self._is_whole
         )
 
-    def take(self, event: bytes) -> bool:
+    def add_event(self, event: bytes) -> bool:
         """Add the transaction's next binlog event, which may be truncated, to the sample. Return
         True if the sample needs more events.
         """
@@ -162,7 +164,7 @@ class SampleReader:
             elif type_ in ROW_EVENTS:
                 self._add_rows_event(event, time)
             elif type_ in _UNPARSED_EVENTS:
-                self._changes.append(Change(kind=_UNREADABLE, time=0))
+                self._changes.append(TransactionChange(kind=_UNREADABLE, time=0))
                 return False
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
@@ -170,7 +172,7 @@ class SampleReader:
             # If an event cannot be parsed, mark the transaction as not comparable instead of
             # raising. The relay forwards events unchanged, so a parse error here must not stop
             # replication.
-            self._changes.append(Change(kind=_UNREADABLE, time=0))
+            self._changes.append(TransactionChange(kind=_UNREADABLE, time=0))
             return False
         self._room -= min(len(event), COMPARED_BYTES_MAX // 8)
         return not self._is_whole and self._room > 0
@@ -187,22 +189,22 @@ class SampleReader:
         # Servers of different versions reword statements other than DML, so compare only their
         # first three words.
         same = words if text[:8].lower().startswith(_DML_KEYWORDS) else words[:3]
-        self._changes.append(Change(kind=_STATEMENT, time=time, data=b" ".join(same)))
+        self._changes.append(TransactionChange(kind=_STATEMENT, time=time, data=b" ".join(same)))
 
     def _add_rows_event(self, event: bytes, time: int) -> None:
         kind = ROW_EVENTS[event[4]]
         table, columns = self._tables[table_id(event)]
-        change = Change(kind=kind, time=time, table=table)
+        change = TransactionChange(kind=kind, time=time, table=table)
         if event[4] not in _INCOMPARABLE_ROW_EVENTS:
             _, bitmaps = parse_row_event_header(event)
             at, end = bitmaps.start, bitmaps.stop
             form = b" ".join((self._series, columns, event[at:end]))
-            change = replace(change, form=form, data=event[end : end + COMPARED_BYTES_MAX])
+            change = replace(change, row_format=form, data=event[end : end + COMPARED_BYTES_MAX])
         last = self._changes[-1] if self._changes else None
         if last is None or (last.kind, last.table) != (kind, table):
             self._changes.append(change)
-        elif last.form != change.form:
-            self._changes[-1] = replace(last, form=b"", data=b"")
+        elif last.row_format != change.row_format:
+            self._changes[-1] = replace(last, row_format=b"", data=b"")
         else:
             self._changes[-1] = replace(last, data=(last.data + change.data)[:COMPARED_BYTES_MAX])
 
@@ -212,7 +214,9 @@ def _parse_table_map(event: bytes) -> tuple[bytes, bytes]:
     metadata.
     """
     table = TableMap.decode(event)
-    return (table.schema + b"." + table.name).lower(), event[table.types_at : table.metadata_end]
+    return (table.schema + b"." + table.name).lower(), event[
+        table.column_types_offset : table.metadata_end
+    ]
 
 
 def is_different_transaction(
@@ -224,11 +228,11 @@ def is_different_transaction(
     `is_origin` means that this server wrote the transaction and the relay received it directly from
     there.
     """
-    if stored.committed and found.committed:
-        return stored.committed != found.committed
+    if stored.original_commit_microseconds and found.original_commit_microseconds:
+        return stored.original_commit_microseconds != found.original_commit_microseconds
     if is_origin and stored.event != found.event:
         return True
-    is_whole = stored.is_whole and found.is_whole
+    is_whole = stored.is_complete and found.is_complete
     for number, (ours, theirs) in enumerate(zip(stored.changes, found.changes, strict=False)):
         if _UNREADABLE in {ours.kind, theirs.kind}:
             return False
@@ -240,7 +244,7 @@ def is_different_transaction(
             return True
         if (ours.kind, ours.table) != (theirs.kind, theirs.table):
             return True
-        if ours.form == theirs.form and _do_row_bytes_differ(
+        if ours.row_format == theirs.row_format and _do_row_bytes_differ(
             ours.data, theirs.data, is_whole=is_whole
         ):
             return True
@@ -263,15 +267,17 @@ def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
     first = sample.changes[0]
     form, data = (
         hashlib.blake2b(each, digest_size=8).digest()
-        for each in (first.form, first.table + first.data[:_FINGERPRINT_BYTES])
+        for each in (first.row_format, first.table + first.data[:_FINGERPRINT_BYTES])
     )
     return Fingerprint(event=sample.event, time=first.time, form=form, data=data)
 
 
 def matches_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
     """Return whether a server's transaction demonstrably matches the fingerprint `known`."""
-    if (committed := TransactionSample(event=known.event).committed) and found.committed:
-        return committed == found.committed
+    if (
+        committed := TransactionSample(event=known.event).original_commit_microseconds
+    ) and found.original_commit_microseconds:
+        return committed == found.original_commit_microseconds
     theirs = compute_fingerprint(found)
     # If the two servers encoded the rows differently, the row hashes cannot be compared, so an
     # equal statement time counts as a match.

@@ -1,11 +1,12 @@
 """Decides whether the relay pulls from a server: continue, change, wait or stop. This module does
 no I/O.
 
-`decide` takes the relay's stored state (`StoredState`), the server's own report (`ServerReport`)
-and the reason for asking (`Context`). The first rule of `SOURCE_DECISION_RULES` that applies gives
-the answer. The receiver, the monitor, and the commands `source check`, `start`, `candidates` and
-`failover` all use this module, and `status` and `doctor` show the answers. The table in
-docs/reference/source-decision.md is generated from `DECISION_TABLE_ROWS`.
+`decide_source_action` takes the relay's stored state (`RelaySourceState`), the server's own report
+(`ServerReport`) and the reason for asking (`SourceDecisionContext`). The first rule of
+`SOURCE_DECISION_RULES` that applies gives the answer. The receiver, the monitor, and the commands
+`source check`, `start`, `candidates` and `failover` all use this module, and `status` and `doctor`
+show the answers. The table in docs/reference/source-decision.md is generated from
+`DECISION_TABLE_ROWS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -14,7 +15,7 @@ from functools import cached_property
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
@@ -26,36 +27,36 @@ from kingbus.servers.session_plan import (
     start_set,
     starts_from_now,
 )
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
 from kingbus.source.choice.history import (
     HISTORY_DIFFERS_PROBLEM_CODE,
-    Difference,
+    DivergenceKind,
     build_lost_gtids_record,
     describe_divergence_remedies,
     differing,
 )
 from kingbus.state.choice import (
-    REASON_ADDRESS_MOVED,
+    REASON_ADDRESS_REASSIGNED,
     REASON_EQUIVALENT_PEER,
     REASON_FAILOVER,
     REASON_NAMED_BY_OPERATOR,
-    REASON_PROMOTED,
+    REASON_SERVER_PROMOTED,
     count_gtids_of_other_servers,
     select_gtids_written_by,
 )
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import GALERA_IDENTITY_INFIX, derive_server_identity
 from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.texts import instance_seed_command, quote_shell_word, without_backticks
+from kingbus.texts import format_instance_seed_command, quote_shell_word, without_backticks
 
-Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
+SourceDecisionAction: TypeAlias = Literal["continue", "change", "wait", "stop"]
 """What the relay does about a database server: `continue` replicating from it, `change` the source
 to it, `wait` for a condition that may clear by itself, or `stop` until an operator acts.
 """
 
-Health: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
+SourceHealth: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
 """The health of the chosen source.
 
 `doubtful`: the last attempt failed, the source has been silent for seconds, or it has merely become
@@ -66,10 +67,23 @@ has not answered for a long time.
 DIVERGENCE_PROBLEM_CODES: Final = {
     code: code.value
     for code in (
-        *(Code.SECOND_WRITER, Code.STRANDED, Code.AHEAD, Code.GAP),
-        *(Code.ERRANT, Code.STRAY, Code.ABANDONED, Code.UNPROVEN),
+        *(
+            SourceDecisionCode.SECOND_WRITER,
+            SourceDecisionCode.STRANDED,
+            SourceDecisionCode.AHEAD,
+            SourceDecisionCode.GAP,
+        ),
+        *(
+            SourceDecisionCode.ERRANT,
+            SourceDecisionCode.STRAY,
+            SourceDecisionCode.ABANDONED,
+            SourceDecisionCode.UNPROVEN,
+        ),
     )
-} | dict.fromkeys((Code.LOST, Code.DIFFERS, Code.ON_RECORD), HISTORY_DIFFERS_PROBLEM_CODE)
+} | dict.fromkeys(
+    (SourceDecisionCode.LOST, SourceDecisionCode.DIFFERS, SourceDecisionCode.ON_RECORD),
+    HISTORY_DIFFERS_PROBLEM_CODE,
+)
 """Maps each decision code that means that a server's transactions have diverged from the relay's to
 the problem code shown by `kingbus status` (see `health.table`).
 
@@ -79,7 +93,7 @@ divergence is stored. `elsewhere` is absent because it only makes a failover com
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoredState:
+class RelaySourceState:
     """The relay's side of the decision whether to replicate from a server: the source
     configuration, the current source, and the GTIDs that the relay has received.
     """
@@ -91,16 +105,16 @@ class StoredState:
     none.
     """
     executed: GtidSet = field(default_factory=GtidSet)
-    needed: GtidSet = field(default_factory=GtidSet)
+    required_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs that a source must have: `executed` without the transactions that an operator gave
     up.
     """
-    position: Position | None = None
-    """For MariaDB, the last GTID of each domain of `needed` in log order. None means the highest
-    numbers.
+    position: MariadbGtidPosition | None = None
+    """For MariaDB, the last GTID of each domain of `required_gtids` in log order. None means the
+    highest numbers.
     """
-    accepted: GtidSet = field(default_factory=GtidSet)
-    before_start: GtidSet = field(default_factory=GtidSet)
+    accepted_errant_gtids: GtidSet = field(default_factory=GtidSet)
+    gtids_before_newest_file: GtidSet = field(default_factory=GtidSet)
     """The GTIDs that a MariaDB source had before its newest file, including those of servers that
     wrote before the relay began.
     """
@@ -116,8 +130,8 @@ class StoredState:
     has a file.
     """
     differing: Mapping[str, HistoryDiffers] = field(default_factory=dict)
-    own_id: int = 0
-    own_uuid: str = ""
+    relay_server_id: int = 0
+    relay_server_uuid: str = ""
 
     def find_recorded_divergence(self, server_uuid: str) -> HistoryDiffers | None:
         """Return the recorded difference between a server's history and the relay's, if there is
@@ -127,17 +141,17 @@ class StoredState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Proof:
+class HistoryComparison:
     """The result of comparing a server's transactions with the relay's. If no field is set, there
     was nothing to compare.
     """
 
-    compared: tuple[bytes, str, int] | None = None
+    matching_gtid: tuple[bytes, str, int] | None = None
     """The GTID of a transaction that was found equal at the server and the relay."""
-    replaced: GtidSet = field(default_factory=GtidSet)
+    conflicting_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs under which the server has different transactions than the relay."""
     is_emptied: bool = False
-    """Whether the server's transactions under the `replaced` GTIDs are empty."""
+    """Whether the server's transactions under the `conflicting_gtids` GTIDs are empty."""
     errant: GtidSet = field(default_factory=GtidSet)
     """Transactions that the relay lacks, and that the server has before the relay's last one."""
     abandoned: str = ""
@@ -146,18 +160,18 @@ class Proof:
     """
     refusal: str = ""
     """Why the server did not send a transaction that it has."""
-    has_applied: bool = False
+    has_recovery_skipped_gtids: bool = False
     """Whether the server now has the transactions that a point-in-time recovery of this server
     skipped. If so, the server has been restored again since that recovery.
     """
-    is_back: bool = False
+    has_regained_lost_gtids: bool = False
     """Whether the server once lost transactions that the relay had received, and now has all of
     them again with the same content.
     """
 
     @property
-    def has_fault(self) -> bool:
-        return bool(self.replaced or self.errant or self.abandoned or self.refusal)
+    def has_mismatch_or_refusal(self) -> bool:
+        return bool(self.conflicting_gtids or self.errant or self.abandoned or self.refusal)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,9 +184,9 @@ class ServerReport:
     """The error that kept the server from being queried, or that shows why the relay's
     configuration cannot work with this server.
     """
-    is_attached: bool = False
+    replicates_from_relay: bool = False
     """Whether the server replicates from this relay."""
-    proof: Proof | None = None
+    proof: HistoryComparison | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,30 +197,30 @@ class OldSourceReport:
     info: SourceInfo | None = None
     """The old source's description of itself. None if it was not queried or did not answer."""
     is_attached: bool = False
-    doubt: str = ""
+    unknown_state_reason: str = ""
     """Why the old source may have more transactions than `info` shows, although it is not lost."""
     is_written_to: bool = False
     """Whether the old source has committed anything since the change was requested."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Context:
+class SourceDecisionContext:
     """The circumstances in which the relay decides whether to replicate from a server: who asked,
     the health of the current source, and the state of the other servers.
     """
 
-    health: Health = "working"
+    health: SourceHealth = "working"
     is_failover: bool = False
     """Whether an operator has named this server as the target of a failover."""
     is_operator: bool = False
     """Whether an operator's command, rather than a background poll, asked for the decision. Only an
     operator's command can clear the record that a server has diverged from the relay.
     """
-    resumes: bool = False
+    resumes_in_last_file: bool = False
     """Whether replication will resume in the relay's last binlog file. The dump then compares the
     last transaction itself, so no separate comparison is needed.
     """
-    is_better_member: bool = False
+    has_preferred_group_role: bool = False
     """Whether the server is expected to have the role that the relay follows in the source's
     replication group.
     """
@@ -214,24 +228,24 @@ class Context:
     """Whether the relay has received nothing since this server was last seen to have more
     transactions.
     """
-    has_committed: GtidSet = field(default_factory=GtidSet)
+    gtids_written_while_watched: GtidSet = field(default_factory=GtidSet)
     """The transactions that the server itself has committed since the relay began to poll it. Those
     of the last few seconds are excluded, because they may still be on their way to the relay.
     """
     former: OldSourceReport | None = None
     others: tuple[SourceInfo, ...] = ()
     """The other servers that could become the source, as they describe themselves."""
-    accepts_unproven: bool = False
+    accepts_unverified_history: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class SourceDecision:
     """Whether the relay pulls from a server. `text` gives the reason, and `advice` the remedy, with
     commands in backticks.
     """
 
-    action: Action
-    code: Code
+    action: SourceDecisionAction
+    code: SourceDecisionCode
     text: str = ""
     advice: str = ""
     cause: str = ""
@@ -266,7 +280,7 @@ class Decision:
         return self.code in DIVERGENCE_PROBLEM_CODES
 
     @property
-    def pulls(self) -> bool:
+    def allows_replication(self) -> bool:
         return self.action in {"continue", "change"}
 
 
@@ -279,37 +293,41 @@ class RuleResult(NamedTuple):
     cause: str = ""
 
 
-class Row(NamedTuple):
+class DecisionTableRow(NamedTuple):
     """One possible decision about a server. `meaning` completes the sentence "The server ..." in
     the manual.
     """
 
-    code: Code
-    action: Action
+    code: SourceDecisionCode
+    action: SourceDecisionAction
     meaning: str
 
 
-class Rule(NamedTuple):
+class SourceDecisionRule(NamedTuple):
     """One possible decision about a server, with the function `check` that returns a `RuleResult`
     if the decision applies.
     """
 
-    code: Code
-    action: Action
+    code: SourceDecisionCode
+    action: SourceDecisionAction
     check: "Callable[[_ServerCase], RuleResult | None]"
     meaning: str
 
 
 _ATTACH_REPLICA_COMMAND: Final = "kingbus replica sql --user USER"
-_UNREACHABLE_DECISION_ROW: Final = Row(Code.UNREACHABLE, "wait", "does not answer")
-_REFUSED_DECISION_ROW: Final = Row(
-    Code.REFUSED,
+_UNREACHABLE_DECISION_ROW: Final = DecisionTableRow(
+    SourceDecisionCode.UNREACHABLE, "wait", "does not answer"
+)
+_REFUSED_DECISION_ROW: Final = DecisionTableRow(
+    SourceDecisionCode.REFUSED,
     "stop",
     "refuses the login or the replication privilege, or cannot work with the relay's configuration",
 )
 
 
-def decide(known: StoredState, report: ServerReport, context: Context) -> Decision:
+def decide_source_action(
+    known: RelaySourceState, report: ServerReport, context: SourceDecisionContext
+) -> SourceDecision:
     """Decide whether the relay pulls from the reported server. For a change of source, the
     decision's code is the reason that gets stored.
     """
@@ -321,7 +339,7 @@ def decide(known: StoredState, report: ServerReport, context: Context) -> Decisi
             else _REFUSED_DECISION_ROW
         )
         problem = failure.problem if isinstance(failure, SourceRefusedError) else ""
-        return Decision(
+        return SourceDecision(
             action=action, code=code, text=str(failure), advice=failure.hint, problem=problem
         )
     assert report.info is not None
@@ -330,15 +348,17 @@ def decide(known: StoredState, report: ServerReport, context: Context) -> Decisi
         found = rule.check(case)
         if found is not None:
             problem = DIVERGENCE_PROBLEM_CODES.get(rule.code, "")
-            return Decision(action=rule.action, code=rule.code, problem=problem, **found._asdict())
+            return SourceDecision(
+                action=rule.action, code=rule.code, problem=problem, **found._asdict()
+            )
     raise AssertionError(
         "no source decision rule matched, although the last rule must match every server"
     )
 
 
-def list_blocking_settings(known: StoredState, info: SourceInfo) -> Iterator[tuple[str, str]]:
+def list_blocking_settings(known: RelaySourceState, info: SourceInfo) -> Iterator[tuple[str, str]]:
     """Yield the name of each server setting that keeps the relay from pulling, with the reason."""
-    flavor, own_uuid = configured_source_flavor(known.config), known.own_uuid
+    flavor, own_uuid = configured_source_flavor(known.config), known.relay_server_uuid
     if known.flavor and known.config.flavor in {"", known.flavor}:
         if known.flavor != info.flavor:
             yield "version", flavor_mismatch_message(known.flavor, info.flavor)
@@ -356,10 +376,10 @@ def list_blocking_settings(known: StoredState, info: SourceInfo) -> Iterator[tup
         yield "server_uuid", f"the source has this relay's own server uuid {own_uuid}"
     if info.server_id == 0:
         yield "server_id", "the source has server_id=0, so it refuses every replica"
-    elif info.server_id == known.own_id:
+    elif info.server_id == known.relay_server_id:
         yield (
             "server_id",
-            f"source and relay have equal server ids ({known.own_id}); they must differ",
+            f"source and relay have equal server ids ({known.relay_server_id}); they must differ",
         )
 
 
@@ -375,7 +395,7 @@ def awaits_promotion(choice: SourceChoice) -> bool:
     return choice.is_replica and choice.reason == REASON_FAILOVER
 
 
-def wants_replica_as_source(known: StoredState) -> bool:
+def wants_replica_as_source(known: RelaySourceState) -> bool:
     """Return whether the operator intends the source to be a replica, so that another replica would
     serve as well.
 
@@ -388,16 +408,18 @@ def wants_replica_as_source(known: StoredState) -> bool:
     return choice.is_replica or not choice.server_uuid
 
 
-def find_missing_gtids(known: StoredState, info: SourceInfo) -> GtidSet:
+def find_missing_gtids(known: RelaySourceState, info: SourceInfo) -> GtidSet:
     """Return the transactions that a server lacks but must have to become the source."""
     sets = server_gtid_sets(info)
-    found = sets.lacking(known.needed, known.source, known.position)
+    found = sets.find_gtids_missing_at_server(known.required_gtids, known.source, known.position)
     if is_current_source(info, known.source):
         return found
-    return found.union(sets.overlooked(known.needed, known.purged, known.live_domains))
+    return found.union(
+        sets.find_hidden_missing_gtids(known.required_gtids, known.purged, known.live_domains)
+    )
 
 
-def find_possibly_errant_gtids(known: StoredState, info: SourceInfo) -> GtidSet:
+def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> GtidSet:
     """Return the transactions of a new source that may be errant.
 
     These are transactions that the relay lacks, and that were not written by the servers whose
@@ -407,10 +429,10 @@ def find_possibly_errant_gtids(known: StoredState, info: SourceInfo) -> GtidSet:
         return GtidSet()
     extra = (
         server_gtid_sets(info)
-        .find_gtids_missing_at_relay(known.executed.union(known.before_start))
-        .subtract(known.accepted)
+        .find_gtids_missing_at_relay(known.executed.union(known.gtids_before_newest_file))
+        .subtract(known.accepted_errant_gtids)
     )
-    found = extra.only(extra.uuids() - known.executed.uuids())
+    found = extra.filter_by_uuids(extra.uuids() - known.executed.uuids())
     for uuid in (info.server_uuid, *(old.server_uuid for old in known.choice.retired)):
         if known.source is None or uuid != known.source.source_uuid:
             found.update(select_gtids_written_by(uuid, extra))
@@ -421,12 +443,16 @@ class _ServerCase:
     """One server under examination, with the derived conditions that the decision rules test."""
 
     def __init__(
-        self, known: StoredState, report: ServerReport, info: SourceInfo, context: Context
+        self,
+        known: RelaySourceState,
+        report: ServerReport,
+        info: SourceInfo,
+        context: SourceDecisionContext,
     ) -> None:
         self.known, self.report, self.info, self.context = known, report, info, context
         self.choice, self.address = known.choice, report.address
         self.uuid, self.sets = info.server_uuid.lower(), server_gtid_sets(info)
-        self.proof = report.proof or Proof()
+        self.proof = report.proof or HistoryComparison()
         self.by_position = known.config.mode == POSITION_MODE
         self.has_sets = not (self.by_position or known.is_empty)
         self.is_at_address = report.address == self.choice.address
@@ -438,7 +464,8 @@ class _ServerCase:
         )
         self.needs_claim = not (self.is_chosen or context.is_failover)
         """Whether the server is neither the current source nor an operator's failover target. Such
-        a server may become the source only if `claim` gives a reason, such as a detected promotion.
+        a server may become the source only if `automatic_takeover_reason` gives a reason, such as a
+        detected promotion.
         """
         self.retired = next(
             (old for old in self.choice.retired if old.server_uuid == self.uuid), None
@@ -449,18 +476,24 @@ class _ServerCase:
         """The GTIDs that the server must have to be the source."""
         if self.by_position:
             return GtidSet()
-        return start_set(self.known.config, self.info) if self.known.is_empty else self.known.needed
+        return (
+            start_set(self.known.config, self.info)
+            if self.known.is_empty
+            else self.known.required_gtids
+        )
 
     @cached_property
-    def lacks(self) -> GtidSet:
-        return find_missing_gtids(replace(self.known, needed=self.needed), self.info)
+    def missing_gtids(self) -> GtidSet:
+        return find_missing_gtids(replace(self.known, required_gtids=self.needed), self.info)
 
     @cached_property
-    def is_past(self) -> bool:
+    def has_passed_missing_gtids(self) -> bool:
         """Whether the server already has the relay's latest transactions and lacks only earlier
         ones, which replication will therefore never deliver.
         """
-        return self.sets.is_past(self.lacks, self.needed, self.known.source, self.known.position)
+        return self.sets.has_passed_missing_gtids(
+            self.missing_gtids, self.needed, self.known.source, self.known.position
+        )
 
     @cached_property
     def lost(self) -> GtidSet:
@@ -471,22 +504,22 @@ class _ServerCase:
         )
 
     @cached_property
-    def written(self) -> GtidSet:
+    def own_unrelayed_gtids(self) -> GtidSet:
         """The transactions that originated on the examined server and that the relay has not
         received, except errant transactions that an operator has accepted.
         """
         if not self.has_sets:
             return GtidSet()
-        had = self.known.executed.union(self.known.before_start)
-        return self.sets.find_own_unrelayed_gtids(had).subtract(self.known.accepted)
+        had = self.known.executed.union(self.known.gtids_before_newest_file)
+        return self.sets.find_own_unrelayed_gtids(had).subtract(self.known.accepted_errant_gtids)
 
     @cached_property
-    def is_promoted(self) -> bool:
-        if not looks_like_primary(self.info, is_attached=self.report.is_attached):
+    def appears_promoted(self) -> bool:
+        if not looks_like_primary(self.info, is_attached=self.report.replicates_from_relay):
             return False
         return (
             self.info.replication in {"none", "unseen"}
-            or bool(self.written)
+            or bool(self.own_unrelayed_gtids)
             or self.is_upstream_of_source
         )
 
@@ -519,11 +552,11 @@ class _ServerCase:
         """
         if self.shares_gtids_with_source:
             return True
-        is_fed = self.info.replication != "stopped" and not self.report.is_attached
+        is_fed = self.info.replication != "stopped" and not self.report.replicates_from_relay
         return wants_replica_as_source(self.known) and is_fed and not self.info.unlogged
 
     @cached_property
-    def claim(self) -> str:
+    def automatic_takeover_reason(self) -> str:
         """The reason why the relay may switch to this server without an operator, or "" if it may
         not. The server is either equivalent to the source, or now answers at the source's address,
         or has been promoted.
@@ -533,33 +566,47 @@ class _ServerCase:
             # A different server now answers at the source's address, so applications write there
             # too. Switch to it if the old source is not working, or if the relay was using a
             # replica behind a proxy and this server is the primary.
-            is_due = not is_working or (self.choice.is_replica and self.is_promoted)
-            if self.report.is_attached or not (
+            is_due = not is_working or (self.choice.is_replica and self.appears_promoted)
+            if self.report.replicates_from_relay or not (
                 is_due or (self.context.is_stalled and self.is_equivalent_to_source)
             ):
                 return ""
-            return REASON_EQUIVALENT_PEER if self.is_equivalent_to_source else REASON_ADDRESS_MOVED
+            return (
+                REASON_EQUIVALENT_PEER
+                if self.is_equivalent_to_source
+                else REASON_ADDRESS_REASSIGNED
+            )
         if self.uuid == self.choice.server_uuid and not self.context.is_stalled:
             # This is the current source under another address. Switch to that address only if the
             # source can no longer be reached at its current address.
             is_needed = not (
-                is_working or self.context.resumes or get_unfinished_promotion(self.choice)
+                is_working
+                or self.context.resumes_in_last_file
+                or get_unfinished_promotion(self.choice)
             )
-            return REASON_EQUIVALENT_PEER if is_needed or self.context.is_better_member else ""
+            return (
+                REASON_EQUIVALENT_PEER if is_needed or self.context.has_preferred_group_role else ""
+            )
         if self.is_equivalent_to_source:
-            is_due = not is_working or self.context.is_better_member or self.context.is_stalled
+            is_due = (
+                not is_working or self.context.has_preferred_group_role or self.context.is_stalled
+            )
             return REASON_EQUIVALENT_PEER if is_due else ""
-        if is_working or not self.is_promoted or not self._may_become_source_again():
+        if is_working or not self.appears_promoted or not self._may_become_source_again():
             return ""
-        if health == "demoted" and self.lacks:
+        if health == "demoted" and self.missing_gtids:
             # Accept the newly promoted server although it lacks transactions. The old source, now a
             # replica, has more transactions and may forward the new primary's writes to the relay.
-            return REASON_PROMOTED
+            return REASON_SERVER_PROMOTED
         # Unless the old source is lost, require proof that this server takes writes. A writable
         # standby whose replication was merely stopped would otherwise be mistaken for a new
         # primary.
         is_lost = health == "lost" and not awaits_promotion(self.choice)
-        return REASON_PROMOTED if self.written or self.is_upstream_of_source or is_lost else ""
+        return (
+            REASON_SERVER_PROMOTED
+            if self.own_unrelayed_gtids or self.is_upstream_of_source or is_lost
+            else ""
+        )
 
     @cached_property
     def is_upstream_of_source(self) -> bool:
@@ -569,7 +616,7 @@ class _ServerCase:
         former = self.context.former
         if former is None or former.info is None or not former.info.read_only:
             return False
-        has_arrived = bool(self.context.has_committed.intersect(self.known.executed))
+        has_arrived = bool(self.context.gtids_written_while_watched.intersect(self.known.executed))
         return self.context.health == "demoted" and has_arrived
 
     def _may_become_source_again(self) -> bool:
@@ -588,18 +635,18 @@ class _ServerCase:
             # Let this former source become the source again, because it has replicated from its
             # successor since. If it lacks transactions, a later decision rule reports them.
             return True
-        return has_followed and not self.lacks
+        return has_followed and not self.missing_gtids
 
     @cached_property
-    def stranded(self) -> GtidSet:
+    def unreplicated_own_gtids(self) -> GtidSet:
         """The transactions that the server has written itself and that are not on their way to the
         relay.
         """
         former = self.context.former
-        if self.shares_gtids_with_source or not self.needs_claim or self.claim:
+        if self.shares_gtids_with_source or not self.needs_claim or self.automatic_takeover_reason:
             return GtidSet()
         if former is None or former.info is None:
-            return GtidSet() if wants_replica_as_source(self.known) else self.written
+            return GtidSet() if wants_replica_as_source(self.known) else self.own_unrelayed_gtids
         may_get_them = self.choice.is_replica or former.info.replication == "running"
         is_unfed = former.info.replication in {"stopped", "none"} or (
             former.info.replication != "running" and self.context.is_stalled
@@ -608,13 +655,15 @@ class _ServerCase:
             # No transactions are stranded here: the current source replicates from this server, so
             # they will reach the relay through the source.
             return GtidSet()
-        return self.written.subtract(former.info.gtid_executed)
+        return self.own_unrelayed_gtids.subtract(former.info.gtid_executed)
 
     def gtids_only_at(self, other: SourceInfo) -> GtidSet:
         """Return the transactions that the server `other` has, and that both the relay and the
         examined server lack.
         """
-        had = self.known.executed.union(self.known.before_start).union(self.info.gtid_executed)
+        had = self.known.executed.union(self.known.gtids_before_newest_file).union(
+            self.info.gtid_executed
+        )
         return (
             server_gtid_sets(other)
             .find_gtids_missing_at_relay(had)
@@ -622,7 +671,7 @@ class _ServerCase:
         )
 
     @property
-    def failover(self) -> str:
+    def failover_command(self) -> str:
         return f"kingbus source failover --to {quote_shell_word(self.address)}"
 
 
@@ -640,12 +689,19 @@ def _check_left_replication_group(case: _ServerCase) -> RuleResult | None:
     reason = case.info.galera_problem or (group.problem if group is not None else "")
     if not reason and not case.is_named:
         members = known_group_members(known.config, known.source)
-        if case.is_chosen or case.address in members or (group is not None and group.is_outside):
+        if (
+            case.is_chosen
+            or case.address in members
+            or (group is not None and group.is_writable_outside_group)
+        ):
             is_last = is_current_source(case.info, known.source)
             reason = reason_to_leave_member(group, members, is_present=is_last)
     if not reason:
         return None
-    hint = f"Let it join again: START GROUP_REPLICATION. If it replaces the group: {case.failover}"
+    hint = (
+        "Let it join again: START GROUP_REPLICATION. If it "
+        f"replaces the group: {case.failover_command}"
+    )
     has_left = group is not None and not group.members
     return RuleResult(f"{case.address}: {reason}", hint if has_left else "", cause=reason)
 
@@ -671,50 +727,54 @@ def _check_position_mode_server(case: _ServerCase) -> RuleResult | None:
 def _check_replication_loop(case: _ServerCase) -> RuleResult | None:
     if (
         case.is_chosen
-        and case.report.is_attached
+        and case.report.replicates_from_relay
         and not (case.is_named or awaits_promotion(case.choice))
     ):
-        return _ruling_for_replica(case)
+        return _replicates_from_relay_result(case)
     return None
 
 
-def _ruling_for_replica(case: _ServerCase) -> RuleResult:
+def _replicates_from_relay_result(case: _ServerCase) -> RuleResult:
     return RuleResult(
         f"{case.address} replicates from this relay; it can be used once it is promoted"
     )
 
 
 def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
-    if case.info.read_only or not case.stranded:
+    if case.info.read_only or not case.unreplicated_own_gtids:
         return None
     # If two primaries replicate from each other, only continued writes reveal the second writer.
-    goes_on = bool(case.stranded.intersect(case.context.has_committed))
-    if not (case.retired is not None or case.is_promoted or goes_on):
+    goes_on = bool(case.unreplicated_own_gtids.intersect(case.context.gtids_written_while_watched))
+    if not (case.retired is not None or case.appears_promoted or goes_on):
         return None
     fence = f"kingbus source fence {quote_shell_word(case.address)} --as USER"
     if case.retired is not None:
         return RuleResult(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
-            f"transactions that no replica gets: {case.sets.named(case.stranded)}",
+            "transactions that no replica gets: "
+            f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
             f"Stop the writes at that server at once: `{fence}`",
         )
     return RuleResult(
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
-        f"transactions that no replica gets: {case.sets.named(case.stranded)}",
-        f"If that server is the primary now: `{case.failover} --promote USER`. Otherwise stop its "
+        "transactions that no replica gets: "
+        f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
+        f"If that server is the primary now: `{case.failover_command} "
+        "--promote USER`. Otherwise stop its "
         f"writes: `{fence}`. Or make the current source replicate from that server",
     )
 
 
 def _check_unreplicated_commits(case: _ServerCase) -> RuleResult | None:
-    if case.retired is None or not case.stranded:
+    if case.retired is None or not case.unreplicated_own_gtids:
         return None
     return RuleResult(
         f"{case.address}, a former source, has transactions that no replica has: "
-        f"{case.sets.named(case.stranded)}",
+        f"{case.sets.format_gtids_for_message(case.unreplicated_own_gtids)}",
         f"List these transactions with `kingbus source rejoin {quote_shell_word(case.address)} "
         "--as USER`, and repeat the important ones at the source. Then run that command with "
-        f"--rewind, or rebuild the server (`{instance_seed_command(case.address)}`). Or stop "
+        "--rewind, or rebuild the server "
+        f"(`{format_instance_seed_command(case.address)}`). Or stop "
         f"monitoring the server: `kingbus source forget {quote_shell_word(case.address)}`",
     )
 
@@ -730,19 +790,25 @@ def _check_table_filtered_replica(case: _ServerCase) -> RuleResult | None:
     return RuleResult(
         f"{case.address} has replicated as user {user}, with --tables: its GTID set is complete, "
         "but it lacks the changes of all other tables",
-        f"Use another server, or rebuild this one: `{instance_seed_command(case.address)}`. If it "
+        "Use another server, or rebuild this one: "
+        f"`{format_instance_seed_command(case.address)}`. If it "
         f"has a full copy of the data by now: `kingbus source reseeded {quote_shell_word(key)}`",
     )
 
 
 def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
     former = case.context.former
-    if not case.needs_claim or case.claim or not case.context.is_stalled or former is None:
+    if (
+        not case.needs_claim
+        or case.automatic_takeover_reason
+        or not case.context.is_stalled
+        or former is None
+    ):
         return None
     if former.info is None or not former.info.read_only or case.shares_gtids_with_source:
         return None
     extra = case.sets.find_gtids_missing_at_relay(
-        case.known.executed.union(case.known.before_start)
+        case.known.executed.union(case.known.gtids_before_newest_file)
     )
     extra = extra.subtract(filter_gtids_of_server(case.info, extra)).subtract(
         former.info.gtid_executed
@@ -751,27 +817,32 @@ def _check_ahead_of_source(case: _ServerCase) -> RuleResult | None:
         return None
     return RuleResult(
         f"{case.address} has transactions that the read-only source does not get: "
-        f"{case.sets.named(extra)}",
+        f"{case.sets.format_gtids_for_message(extra)}",
         "Fail over to the server that wrote these transactions, or to this server: "
-        f"`{case.failover}`",
+        f"`{case.failover_command}`",
     )
 
 
 def _check_replaced_source(case: _ServerCase) -> RuleResult | None:
-    if case.needs_claim and not case.claim and case.retired is not None and not case.is_at_address:
+    if (
+        case.needs_claim
+        and not case.automatic_takeover_reason
+        and case.retired is not None
+        and not case.is_at_address
+    ):
         return RuleResult(
             f"{case.address} was replaced as the source by another server",
-            f"To go back: {case.failover}",
+            f"To go back: {case.failover_command}",
         )
     return None
 
 
 def _check_unpromoted_standby(case: _ServerCase) -> RuleResult | None:
-    if not case.needs_claim or case.claim:
+    if not case.needs_claim or case.automatic_takeover_reason:
         return None
-    if case.report.is_attached:
-        return _ruling_for_replica(case)
-    if case.is_promoted or case.is_equivalent_to_source:
+    if case.report.replicates_from_relay:
+        return _replicates_from_relay_result(case)
+    if case.appears_promoted or case.is_equivalent_to_source:
         return RuleResult(
             f"{case.address} is not written to, and the source is not lost, so the relay does not "
             "switch to this server"
@@ -782,7 +853,7 @@ def _check_unpromoted_standby(case: _ServerCase) -> RuleResult | None:
 # The following rules check whether the server has the same transactions as the relay.
 
 
-def _ruling_for_difference(differs: HistoryDiffers) -> RuleResult:
+def _divergence_rule_result(differs: HistoryDiffers) -> RuleResult:
     return RuleResult(differs.reason, describe_divergence_remedies(differs), differs)
 
 
@@ -790,17 +861,17 @@ def _check_recorded_divergence(case: _ServerCase) -> RuleResult | None:
     differs = case.known.find_recorded_divergence(case.uuid)
     if differs is None:
         return None
-    if case.context.is_operator and not case.lacks:
-        is_open = case.report.proof is None or case.proof.is_back
-        if is_open or case.context.accepts_unproven:
+    if case.context.is_operator and not case.missing_gtids:
+        is_open = case.report.proof is None or case.proof.has_regained_lost_gtids
+        if is_open or case.context.accepts_unverified_history:
             return None
-    return _ruling_for_difference(differs)
+    return _divergence_rule_result(differs)
 
 
 def _check_purged_gtid_gap(case: _ServerCase) -> RuleResult | None:
     info = case.info
     had = case.known.executed if case.has_sets else case.needed
-    before = case.known.before_start
+    before = case.known.gtids_before_newest_file
     if case.known.is_empty and starts_from_now(case.known.config):
         before = info.gtid_executed
     missing = (
@@ -819,16 +890,23 @@ def _check_purged_gtid_gap(case: _ServerCase) -> RuleResult | None:
 
 
 def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
-    if case.lost or not case.lacks or not (case.is_promoted or case.is_past) or case.is_member:
+    if (
+        case.lost
+        or not case.missing_gtids
+        or not (case.appears_promoted or case.has_passed_missing_gtids)
+        or case.is_member
+    ):
         return None
-    if not (case.has_sets and can_do_without_gtids(case.info, case.lacks)):
+    if not (case.has_sets and can_do_without_gtids(case.info, case.missing_gtids)):
         return None
-    is_open = case.info.replication == "unseen" and not (case.written or case.is_past)
+    is_open = case.info.replication == "unseen" and not (
+        case.own_unrelayed_gtids or case.has_passed_missing_gtids
+    )
     if is_open and case.context.is_failover:
         # Do not reject the failover target yet. The relay's user cannot see its replica status, so
         # its replication may merely be stopped, and the operator may wait for it to catch up.
         return None
-    if case.is_past:
+    if case.has_passed_missing_gtids:
         way = "has all that came later, so it will not get them. Choose another server."
     elif obstacle := _catch_up_obstacle(case):
         way = f"does not replicate, so it will not get them. {obstacle}"
@@ -837,47 +915,53 @@ def _check_unrecoverable_gtids(case: _ServerCase) -> RuleResult | None:
             "does not replicate, so it will not get them. Let it replicate them from the relay "
             f"(`{_ATTACH_REPLICA_COMMAND}`), and detach it again.{_semi_sync_off_advice(case)}"
         )
-    if case.sets.takes_empty_transactions:
+    if case.sets.empty_transactions_fill_gaps:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
     return RuleResult(
-        f"the relay has transactions that the source lacks: {case.lacks}",
+        f"the relay has transactions that the source lacks: {case.missing_gtids}",
         f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
-        f"on the replicas: `kingbus source give-up {case.lacks}`",
+        f"on the replicas: `kingbus source give-up {case.missing_gtids}`",
     )
 
 
 def _check_lagging_behind_relay(case: _ServerCase) -> RuleResult | None:
-    if case.lost or not case.lacks:
+    if case.lost or not case.missing_gtids:
         return None
     hint = ""
-    if not (case.report.is_attached or case.is_member):
+    if not (case.report.replicates_from_relay or case.is_member):
         hint = (
             "Unless it only lags, let it replicate them from "
             f"the relay (`{_ATTACH_REPLICA_COMMAND}`)."
         )
         hint = _catch_up_obstacle(case) or hint + _semi_sync_off_advice(case)
-        if case.has_sets and can_do_without_gtids(case.info, case.lacks):
+        if case.has_sets and can_do_without_gtids(case.info, case.missing_gtids):
             hint += (
-                f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
+                " Or see what they changed, and do without: kingbus "
+                f"source give-up {case.missing_gtids}"
             )
-    return RuleResult(f"the relay has transactions that the source lacks: {case.lacks}", hint)
+    return RuleResult(
+        f"the relay has transactions that the source lacks: {case.missing_gtids}", hint
+    )
 
 
 def _catch_up_obstacle(case: _ServerCase) -> str:
     """Return why the server cannot get its missing transactions by replicating from the relay, or
     "" if it can.
     """
-    if gone := case.lacks.intersect(case.known.purged):
+    if gone := case.missing_gtids.intersect(case.known.purged):
         return (
             f"The relay's log does not have {gone}. Unless the server gets these transactions "
             "from another server or from the archive, rebuild it from a replica "
-            f"(`{instance_seed_command(case.address)}`), or choose another server (`kingbus "
+            f"(`{format_instance_seed_command(case.address)}`), or choose another server (`kingbus "
             "source candidates`)."
         )
-    had = case.known.executed.union(case.known.before_start).union(case.known.accepted)
-    if more := case.sets.find_gtids_lost_by_catch_up(case.lacks, had):
+    had = case.known.executed.union(case.known.gtids_before_newest_file).union(
+        case.known.accepted_errant_gtids
+    )
+    if more := case.sets.find_gtids_lost_by_catch_up(case.missing_gtids, had):
         return (
-            f"The server has other transactions in their place, {case.sets.named(more)}, which no "
+            "The server has other transactions in their place, "
+            f"{case.sets.format_gtids_for_message(more)}, which no "
             "replica would get if the server applied the missing ones now. Choose another server "
             "(`kingbus source candidates`)."
         )
@@ -909,10 +993,10 @@ def can_do_without_gtids(info: SourceInfo, gtids: GtidSet) -> bool:
 def _check_comparison_pending(case: _ServerCase) -> RuleResult | None:
     if not case.has_sets or case.report.proof is not None:
         return None
-    is_trusted = case.context.accepts_unproven or (
+    is_trusted = case.context.accepts_unverified_history or (
         case.is_chosen and case.choice.unproven_at == case.known.executed.count() > 0
     )
-    is_shown = case.context.resumes and is_current_source(case.info, case.known.source)
+    is_shown = case.context.resumes_in_last_file and is_current_source(case.info, case.known.source)
     if not case.lost and (is_trusted or is_shown):
         return None
     return RuleResult(
@@ -924,16 +1008,16 @@ def _check_comparison_pending(case: _ServerCase) -> RuleResult | None:
 def _check_lost_transactions(case: _ServerCase) -> RuleResult | None:
     if not case.lost:
         return None
-    lost = case.lost.union(case.proof.replaced)
-    return _ruling_for_difference(build_lost_gtids_record(case.info, lost, case.known.source))
+    lost = case.lost.union(case.proof.conflicting_gtids)
+    return _divergence_rule_result(build_lost_gtids_record(case.info, lost, case.known.source))
 
 
 def _check_reused_gtids(case: _ServerCase) -> RuleResult | None:
-    gtids = case.proof.replaced
+    gtids = case.proof.conflicting_gtids
     if not gtids:
         return None
-    kind = Difference.EMPTIED if case.proof.is_emptied else Difference.REPLACED
-    return _ruling_for_difference(differing(case.info, kind, gtids))
+    kind = DivergenceKind.EMPTIED if case.proof.is_emptied else DivergenceKind.REPLACED
+    return _divergence_rule_result(differing(case.info, kind, gtids))
 
 
 def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
@@ -943,14 +1027,15 @@ def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
         f"{case.address} still has transaction {case.proof.abandoned} as it was before the source "
         "lost it; the replicas have another transaction under that GTID",
         "This server's data differs from the replicas'. Rebuild it from one of them "
-        f"(`{instance_seed_command(case.address)}`), or choose another server (`kingbus source "
+        f"(`{format_instance_seed_command(case.address)}`), "
+        "or choose another server (`kingbus source "
         "candidates`)",
     )
 
 
 def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
     errant = case.proof.errant
-    if case.context.is_failover and not case.is_promoted and not case.shares_gtids_with_source:
+    if case.context.is_failover and not case.appears_promoted and not case.shares_gtids_with_source:
         # The candidate is not promoted yet, so any transaction that it wrote itself is errant.
         errant = errant.union(
             select_gtids_written_by(case.uuid, find_possibly_errant_gtids(case.known, case.info))
@@ -959,9 +1044,9 @@ def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
         return None
     return RuleResult(
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
-        f"Replicas would {case.sets.errant_effect}, and might differ from it",
+        f"Replicas would {case.sets.errant_effect_text}, and might differ from it",
         "Choose another server (`kingbus source candidates`), or rebuild this one "
-        f"(`{instance_seed_command(case.address)}`). If its binary "
+        f"(`{format_instance_seed_command(case.address)}`). If its binary "
         f"log shows that they do no harm: `kingbus source failover --to "
         f"{quote_shell_word(case.address)} --accept-errant {errant}`",
     )
@@ -986,18 +1071,20 @@ def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
     former = case.context.former
     if former is None or case.is_chosen or case.shares_gtids_with_source or not case.has_sets:
         return None
-    if case.needs_claim and case.claim != REASON_PROMOTED:
+    if case.needs_claim and case.automatic_takeover_reason != REASON_SERVER_PROMOTED:
         return None
-    lose = f"To go on without them: {case.failover} --accept-loss"
-    if former.doubt:
-        return RuleResult(f"the old source may have more transactions: {former.doubt}", lose)
+    lose = f"To go on without them: {case.failover_command} --accept-loss"
+    if former.unknown_state_reason:
+        return RuleResult(
+            f"the old source may have more transactions: {former.unknown_state_reason}", lose
+        )
     if (
         former.info is None
         or case.known.find_recorded_divergence(former.info.server_uuid) is not None
     ):
         return None
     left = case.gtids_only_at(former.info)
-    is_replica = case.info.replication == "running" and not case.report.is_attached
+    is_replica = case.info.replication == "running" and not case.report.replicates_from_relay
     is_fed = is_replica and not case.info.unlogged
     if left:
         text = f"{former.address} has transactions that the relay has yet to receive: {left}"
@@ -1006,11 +1093,11 @@ def _check_old_source_has_more(case: _ServerCase) -> RuleResult | None:
     else:
         return None
     if former.info.read_only:
-        return RuleResult(text, f"Wait for them: {case.failover} --wait 120s. {lose}")
+        return RuleResult(text, f"Wait for them: {case.failover_command} --wait 120s. {lose}")
     return RuleResult(
         text,
         "Make the old source read-only and repeat the failover, or let kingbus do both: "
-        f"{case.failover} --promote USER. {lose}",
+        f"{case.failover_command} --promote USER. {lose}",
     )
 
 
@@ -1030,13 +1117,15 @@ def _check_other_candidate_has_more(case: _ServerCase) -> RuleResult | None:
                 f"relay lack: {left}",
                 "Fail over to that server instead: kingbus source failover --to "
                 f"{quote_shell_word(other.address)} --promote USER. To go on without those "
-                f"transactions: {case.failover} --accept-loss",
+                f"transactions: {case.failover_command} --accept-loss",
             )
     return None
 
 
 def _make_takeover_rule(reason: str) -> Callable[[_ServerCase], RuleResult | None]:
-    return lambda case: RuleResult() if case.needs_claim and case.claim == reason else None
+    return lambda case: (
+        RuleResult() if case.needs_claim and case.automatic_takeover_reason == reason else None
+    )
 
 
 def _check_named_by_operator(case: _ServerCase) -> RuleResult | None:
@@ -1048,171 +1137,175 @@ def _accept_current_source(_case: _ServerCase) -> RuleResult:
 
 
 SOURCE_DECISION_RULES: Final = (
-    Rule(
-        Code.UNFIT,
+    SourceDecisionRule(
+        SourceDecisionCode.UNFIT,
         "stop",
         _check_blocking_settings,
         "has the wrong flavor (MySQL or MariaDB), no binary log, no GTIDs, or the relay's own "
         "server id or UUID",
     ),
-    Rule(
-        Code.CUT_OFF,
+    SourceDecisionRule(
+        SourceDecisionCode.CUT_OFF,
         "wait",
         _check_left_replication_group,
         "is currently not an active member of its replication group or Galera cluster",
     ),
-    Rule(
-        Code.OTHER_SERVER,
+    SourceDecisionRule(
+        SourceDecisionCode.OTHER_SERVER,
         "stop",
         _check_position_mode_server,
         "is not the relay's last source, and the relay replicates by position, without GTIDs",
     ),
-    Rule(
-        Code.LOOP,
+    SourceDecisionRule(
+        SourceDecisionCode.LOOP,
         "wait",
         _check_replication_loop,
         "is the source, but now replicates from the relay, which would form a loop",
     ),
-    Rule(
-        Code.SECOND_WRITER,
+    SourceDecisionRule(
+        SourceDecisionCode.SECOND_WRITER,
         "stop",
         _check_second_writable_primary,
         "is not the source, but is writable and has committed transactions that the relay will "
         "not get",
     ),
-    Rule(
-        Code.STRANDED,
+    SourceDecisionRule(
+        SourceDecisionCode.STRANDED,
         "stop",
         _check_unreplicated_commits,
         "is a read-only former source, and has transactions that the relay will not get",
     ),
-    Rule(
-        Code.FILTERED,
+    SourceDecisionRule(
+        SourceDecisionCode.FILTERED,
         "stop",
         _check_table_filtered_replica,
         "has replicated only some tables (`--tables`), and `kingbus source reseeded` has not "
         "been run for it",
     ),
-    Rule(
-        Code.AHEAD,
+    SourceDecisionRule(
+        SourceDecisionCode.AHEAD,
         "stop",
         _check_ahead_of_source,
         "receives transactions that the relay's read-only source does not receive",
     ),
-    Rule(
-        Code.RETIRED,
+    SourceDecisionRule(
+        SourceDecisionCode.RETIRED,
         "wait",
         _check_replaced_source,
         "is a former source, and shows no sign of having been promoted again",
     ),
-    Rule(Code.STANDBY, "wait", _check_unpromoted_standby, "has no claim"),
-    Rule(
-        Code.ON_RECORD,
+    SourceDecisionRule(
+        SourceDecisionCode.STANDBY, "wait", _check_unpromoted_standby, "has no claim"
+    ),
+    SourceDecisionRule(
+        SourceDecisionCode.ON_RECORD,
         "stop",
         _check_recorded_divergence,
         "was found earlier to have transactions that diverge from the relay's",
     ),
-    Rule(
-        Code.GAP,
+    SourceDecisionRule(
+        SourceDecisionCode.GAP,
         "stop",
         _check_purged_gtid_gap,
         "has purged binlog files with transactions that the relay lacks",
     ),
-    Rule(
-        Code.ERRANT,
+    SourceDecisionRule(
+        SourceDecisionCode.ERRANT,
         "stop",
         _check_errant_transactions,
         "would become the new source, but has errant transactions",
     ),
-    Rule(
-        Code.ELSEWHERE,
+    SourceDecisionRule(
+        SourceDecisionCode.ELSEWHERE,
         "stop",
         _check_other_candidate_has_more,
         "lacks transactions of the unreachable old source that another configured server has",
     ),
-    Rule(
-        Code.UNDRAINED,
+    SourceDecisionRule(
+        SourceDecisionCode.UNDRAINED,
         "wait",
         _check_old_source_has_more,
         "would replace a running source that has unrelayed transactions or still takes writes",
     ),
-    Rule(
-        Code.STRAY,
+    SourceDecisionRule(
+        SourceDecisionCode.STRAY,
         "stop",
         _check_unrecoverable_gtids,
         "lacks transactions that the relay has, and will not get them because it is promoted or "
         "has skipped them",
     ),
-    Rule(
-        Code.LAGGING,
+    SourceDecisionRule(
+        SourceDecisionCode.LAGGING,
         "wait",
         _check_lagging_behind_relay,
         "lacks transactions that the relay has, but may still catch up",
     ),
-    Rule(
-        Code.UNCOMPARED,
+    SourceDecisionRule(
+        SourceDecisionCode.UNCOMPARED,
         "wait",
         _check_comparison_pending,
         "has not yet sent its last transactions for comparison with the relay's",
     ),
-    Rule(
-        Code.LOST,
+    SourceDecisionRule(
+        SourceDecisionCode.LOST,
         "stop",
         _check_lost_transactions,
         "has lost transactions that it wrote itself, or has reused the GTID numbers of missing "
         "ones",
     ),
-    Rule(
-        Code.DIFFERS,
+    SourceDecisionRule(
+        SourceDecisionCode.DIFFERS,
         "stop",
         _check_reused_gtids,
         "has other transactions, or empty ones, under GTIDs that the relay has stored",
     ),
-    Rule(
-        Code.ABANDONED,
+    SourceDecisionRule(
+        SourceDecisionCode.ABANDONED,
         "stop",
         _check_abandoned_transaction,
         "still has a transaction that was accepted as lost, whose GTID the replicas have with "
         "other content",
     ),
-    Rule(
-        Code.UNPROVEN,
+    SourceDecisionRule(
+        SourceDecisionCode.UNPROVEN,
         "stop",
         _check_comparison_refused,
         "refuses to send a transaction that must be compared with the relay's copy",
     ),
-    Rule(
-        Code.PEER,
+    SourceDecisionRule(
+        SourceDecisionCode.PEER,
         "change",
         _make_takeover_rule(REASON_EQUIVALENT_PEER),
         "is equivalent to the source, for example a member of the same replication group",
     ),
-    Rule(
-        Code.MOVED,
+    SourceDecisionRule(
+        SourceDecisionCode.MOVED,
         "change",
-        _make_takeover_rule(REASON_ADDRESS_MOVED),
+        _make_takeover_rule(REASON_ADDRESS_REASSIGNED),
         "now answers at the source's address, in place of the previous server",
     ),
-    Rule(
-        Code.PROMOTED,
+    SourceDecisionRule(
+        SourceDecisionCode.PROMOTED,
         "change",
-        _make_takeover_rule(REASON_PROMOTED),
+        _make_takeover_rule(REASON_SERVER_PROMOTED),
         "has been promoted to primary in place of the source",
     ),
-    Rule(
-        Code.FAILOVER,
+    SourceDecisionRule(
+        SourceDecisionCode.FAILOVER,
         "change",
         _check_named_by_operator,
         "is named by an operator as the failover target",
     ),
-    Rule(Code.SOURCE, "continue", _accept_current_source, "is the source"),
+    SourceDecisionRule(
+        SourceDecisionCode.SOURCE, "continue", _accept_current_source, "is the source"
+    ),
 )
 """The decision rules for a server that has answered, in the order in which they are tried."""
 
 DECISION_TABLE_ROWS: Final = (
     _UNREACHABLE_DECISION_ROW,
     _REFUSED_DECISION_ROW,
-    *(Row(rule.code, rule.action, rule.meaning) for rule in SOURCE_DECISION_RULES),
+    *(DecisionTableRow(rule.code, rule.action, rule.meaning) for rule in SOURCE_DECISION_RULES),
 )
 """Every possible decision about a server, in the order in which it is tried. The manual's decision
 table is generated from these rows.

@@ -15,19 +15,19 @@ from kingbus.api_types import CandidateData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.mysql.versions import parse_server_version
-from kingbus.servers.facts import Facts
-from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTE
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTION_PRIVILEGES
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import derive_server_identity
-from kingbus.state.instances import PRIORITY_DEFAULT, ROLE_SEEDING, ROLE_SOURCE, Instance
+from kingbus.state.instances import PRIORITY_DEFAULT, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.suspects import SKIPPED_TRANSACTIONS_REASON, UNEXAMINED_RESTART_WARNING
 from kingbus.texts import (
     escape_and_truncate,
-    instance_add_command,
-    instance_seed_command,
-    instance_verify_command,
+    format_instance_add_command,
+    format_instance_seed_command,
+    format_instance_verify_command,
+    format_source_reseeded_command,
     quote_shell_word,
-    source_reseeded_command,
 )
 
 CAUGHT_UP_LAG_SECONDS: Final = 2
@@ -35,17 +35,19 @@ CAUGHT_UP_LAG_SECONDS: Final = 2
 promotion.
 """
 
-Verdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
+PromotionVerdict: TypeAlias = Literal[
+    "source", "ready", "behind", "unchecked", "unfit", "unreachable"
+]
 """A server's fitness for promotion.
 
 `source`: the relay pulls from the server. `ready`: the server could be promoted now. `behind`: it
 could be promoted once it has caught up. `unchecked`: too little is known. `unfit`: it cannot be
 promoted in its present state. `unreachable`: it does not answer.
 """
-VERDICTS: Final[Sequence[Verdict]] = get_args(Verdict)
+VERDICTS: Final[Sequence[PromotionVerdict]] = get_args(PromotionVerdict)
 
 
-class Flaw(StrEnum):
+class PromotionObstacleKind(StrEnum):
     """A reason why a server cannot be promoted, such as a replication filter, although its
     transaction history matches the relay's.
     """
@@ -70,22 +72,24 @@ class Flaw(StrEnum):
     STOPPED = "stopped"
 
 
-_DATA_UNCERTAINTY_FLAWS: Final = frozenset({Flaw.SUSPECT, Flaw.RESTORED})
+_DATA_UNCERTAINTY_FLAWS: Final = frozenset(
+    {PromotionObstacleKind.SUSPECT, PromotionObstacleKind.RESTORED}
+)
 
 
-class Obstacle(NamedTuple):
-    flaw: Flaw
+class PromotionObstacle(NamedTuple):
+    flaw: PromotionObstacleKind
     reason: str
     hint: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Judgement:
-    """Whether a server could be promoted, and why. `code` is a `Flaw`, or the code of the relay's
-    decision about the server.
+class PromotionAssessment:
+    """Whether a server could be promoted, and why. `code` is a `PromotionObstacleKind`, or the code
+    of the relay's decision about the server.
     """
 
-    verdict: Verdict
+    verdict: PromotionVerdict
     address: str = ""
     code: str = ""
     reason: str = ""
@@ -96,7 +100,7 @@ class Judgement:
     """Whether the server replicates from this relay."""
     missing: int = 0
     missing_set: GtidSet = field(default_factory=GtidSet)
-    extra_set: GtidSet = field(default_factory=GtidSet)
+    extra_gtids: GtidSet = field(default_factory=GtidSet)
     """The transactions that the server has and the relay lacks; `missing_set` is the reverse. Both
     sets are filled only on the Raft leader, which runs the comparison.
     """
@@ -108,7 +112,7 @@ class Judgement:
         return self.verdict in {"ready", "behind"}
 
     @classmethod
-    def of(cls, row: CandidateData) -> "Judgement":
+    def from_candidate_data(cls, row: CandidateData) -> "PromotionAssessment":
         return cls(
             verdict=row["verdict"],
             address=row["mysql_addr"],
@@ -123,14 +127,14 @@ class Judgement:
         )
 
 
-def judge(
-    entry: Instance | None,
-    facts: Facts | None,
-    decision: Judgement | None,
+def assess_promotion_fitness(
+    entry: DatabaseInstance | None,
+    facts: DatabaseServerFacts | None,
+    decision: PromotionAssessment | None,
     *,
     ours: frozenset[str],
-    waived: Collection[Flaw] = (),
-) -> Judgement:
+    waived: Collection[PromotionObstacleKind] = (),
+) -> PromotionAssessment:
     """Decide whether a database server could be promoted to be the source, and if not, why.
 
     `entry` is the cluster's record of the server. `facts` is its observed state, or None if that is
@@ -139,7 +143,7 @@ def judge(
     other servers are ignored. `waived` are the obstacles that a running promotion repairs itself.
     """
     address = next(each.address for each in (entry, facts, decision) if each is not None)
-    found = replace(decision or Judgement(verdict="unchecked"), address=address)
+    found = replace(decision or PromotionAssessment(verdict="unchecked"), address=address)
     if entry is not None:
         found = replace(found, priority=entry.priority)
     links: list[ReplicaStatus] = []
@@ -166,7 +170,13 @@ def judge(
         return found
     if facts is None or decision is None or decision.server_uuid.lower() not in {"", facts.uuid}:
         reason = f"{address} has not been checked yet"
-        return replace(found, verdict="unchecked", code=Flaw.UNSEEN.value, reason=reason, hint="")
+        return replace(
+            found,
+            verdict="unchecked",
+            code=PromotionObstacleKind.UNSEEN.value,
+            reason=reason,
+            hint="",
+        )
     # Take the replication lag from the server's replica status, because the comparison of its GTIDs
     # with the relay's may be minutes old.
     is_fed = any(link.receives == "Yes" for link in links)
@@ -179,13 +189,15 @@ def judge(
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
-        found = replace(found, reason=f"{address} is writable", hint=instance_add_command(address))
+        found = replace(
+            found, reason=f"{address} is writable", hint=format_instance_add_command(address)
+        )
     if not is_fed and (stuck := [link.address for link in links if link.cannot_connect]):
         found = replace(found, reason=f"{address} cannot connect to {stuck[0]}")
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
 
 
-def rank_for_failover(judgements: Iterable[Judgement]) -> list[Judgement]:
+def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[PromotionAssessment]:
     """Sort servers for a failover: the source first, then the best successor. Equal servers keep
     their order.
 
@@ -198,7 +210,7 @@ def rank_for_failover(judgements: Iterable[Judgement]) -> list[Judgement]:
     versions = {each.address: each.version for each in found}
     lowest_ready = min((each.priority for each in found if each.verdict == "ready"), default=0)
 
-    def rank(each: Judgement) -> tuple[int, ...]:
+    def rank(each: PromotionAssessment) -> tuple[int, ...]:
         if not each.is_promotable:
             return (VERDICTS.index(each.verdict),)
         group, older = (
@@ -211,7 +223,7 @@ def rank_for_failover(judgements: Iterable[Judgement]) -> list[Judgement]:
         lag = max(seconds, CAUGHT_UP_LAG_SECONDS), -each.priority, seconds, each.missing
         return group, -lowest_ready, older, *lag
 
-    def add_version_warning(each: Judgement) -> Judgement:
+    def add_version_warning(each: PromotionAssessment) -> PromotionAssessment:
         warning = newer_version_warning(versions, each.address, each.version)
         if not each.is_promotable or warning in each.reason:
             return each
@@ -257,7 +269,9 @@ def named(filters: Mapping[str, str]) -> str:
 # before temporary ones.
 
 
-def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
+def list_recorded_obstacles(
+    entry: DatabaseInstance, identity: str = ""
+) -> Iterator[PromotionObstacle]:
     """Yield the obstacles to a promotion that follow from the cluster's record of the server, such
     as an unfinished copy.
 
@@ -265,86 +279,106 @@ def list_recorded_obstacles(entry: Instance, identity: str = "") -> Iterator[Obs
     """
     address = entry.address
     adopt = (
-        f"if it has all data: {instance_add_command(address)}; "
-        f"otherwise: {instance_seed_command(address)}"
+        f"if it has all data: {format_instance_add_command(address)}; "
+        f"otherwise: {format_instance_seed_command(address)}"
     )
     if entry.role == ROLE_SEEDING:
-        hint = f"if that was interrupted: {instance_seed_command(address)}"
-        yield Obstacle(Flaw.INCOMPLETE, f"{address} is being seeded", hint)
+        hint = f"if that was interrupted: {format_instance_seed_command(address)}"
+        yield PromotionObstacle(
+            PromotionObstacleKind.INCOMPLETE, f"{address} is being seeded", hint
+        )
     if identity and entry.identity not in {"", identity}:
         reason = f"{address} is another server now: {identity}, not {entry.identity}"
-        yield Obstacle(Flaw.STRANGER, reason, adopt)
+        yield PromotionObstacle(PromotionObstacleKind.STRANGER, reason, adopt)
     if entry.is_wiped:
-        yield Obstacle(
-            Flaw.INCOMPLETE,
+        yield PromotionObstacle(
+            PromotionObstacleKind.INCOMPLETE,
             f"{address} has been wiped since it was recorded in the cluster, and may lack data",
             adopt,
         )
-    if entry.doubt:
+    if entry.data_risk_reason:
         yield describe_possible_row_loss(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
         hint = f"kingbus source rejoin {quote_shell_word(address)} --as USER"
-        yield Obstacle(Flaw.NO_REPLICA, reason, hint)
+        yield PromotionObstacle(PromotionObstacleKind.NO_REPLICA, reason, hint)
     if not entry.may_promote:
         reason = f"{address} is not recorded as a candidate, or was added with --no-promote"
-        yield Obstacle(Flaw.NOT_PERMITTED, reason, f"to allow it: {instance_add_command(address)}")
+        yield PromotionObstacle(
+            PromotionObstacleKind.NOT_PERMITTED,
+            reason,
+            f"to allow it: {format_instance_add_command(address)}",
+        )
 
 
-def rebuild_command(entry: Instance) -> str:
+def rebuild_command(entry: DatabaseInstance) -> str:
     """Return the `kingbus instance seed` command that replaces a server's data with a fresh copy.
     For MariaDB, which has no clone plugin, the command includes `--with COMMAND` for an external
     copy program.
     """
     is_mariadb = entry.identity.startswith("mariadb")
-    return instance_seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
+    return format_instance_seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
 
 
-def describe_possible_row_loss(entry: Instance) -> Obstacle:
+def describe_possible_row_loss(entry: DatabaseInstance) -> PromotionObstacle:
     """Build the obstacle for a server that is not promoted because it may have lost rows. The hint
     lists the commands that clear this state.
     """
     address = entry.address
     hint = (
-        f"compare its rows: {instance_verify_command(address)}; "
+        f"compare its rows: {format_instance_verify_command(address)}; "
         f"or rebuild it: {rebuild_command(entry)}"
     )
     if entry.identity:
-        hint += f"; or accept its rows as they are: {source_reseeded_command(entry.identity)}"
-    if entry.doubt == UNEXAMINED_RESTART_WARNING:
-        return Obstacle(
-            Flaw.SUSPECT, f"{address} may be suspect: {UNEXAMINED_RESTART_WARNING}", hint
+        hint += (
+            f"; or accept its rows as they are: {format_source_reseeded_command(entry.identity)}"
         )
-    flaw = Flaw.RESTORED if entry.suspect == SKIPPED_TRANSACTIONS_REASON else Flaw.SUSPECT
-    return Obstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
+    if entry.data_risk_reason == UNEXAMINED_RESTART_WARNING:
+        return PromotionObstacle(
+            PromotionObstacleKind.SUSPECT,
+            f"{address} may be suspect: {UNEXAMINED_RESTART_WARNING}",
+            hint,
+        )
+    flaw = (
+        PromotionObstacleKind.RESTORED
+        if entry.suspect == SKIPPED_TRANSACTIONS_REASON
+        else PromotionObstacleKind.SUSPECT
+    )
+    return PromotionObstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
 
 
-def _list_server_setup_obstacles(facts: Facts) -> Iterator[Obstacle]:
+def _list_server_setup_obstacles(facts: DatabaseServerFacts) -> Iterator[PromotionObstacle]:
     address, by_hand = facts.address, "fail over to it without --promote"
     if facts.is_in_group:
         reason = f"{address} belongs to a group, which chooses its own primary"
-        yield Obstacle(Flaw.UNSUPPORTED, reason, by_hand)
+        yield PromotionObstacle(PromotionObstacleKind.UNSUPPORTED, reason, by_hand)
     if not facts.dialect.has_channels:
-        yield Obstacle(Flaw.UNSUPPORTED, f"{address} is older than MySQL 5.7", by_hand)
+        yield PromotionObstacle(
+            PromotionObstacleKind.UNSUPPORTED, f"{address} is older than MySQL 5.7", by_hand
+        )
     # Check the longer list of privileges first, so that the GRANT in the hint covers everything.
-    with_plugin = [(Flaw.PLUGIN, PROMOTE + INSTALL_PLUGIN)] if facts.semi_sync is None else []
-    for flaw, needs in (*with_plugin, (Flaw.PRIVILEGES, PROMOTE)):
+    with_plugin = (
+        [(PromotionObstacleKind.PLUGIN, PROMOTION_PRIVILEGES + INSTALL_PLUGIN)]
+        if facts.semi_sync is None
+        else []
+    )
+    for flaw, needs in (*with_plugin, (PromotionObstacleKind.PRIVILEGES, PROMOTION_PRIVILEGES)):
         try:
-            facts.require(needs)
+            facts.require_privileges(needs)
         except KingbusError as error:
-            yield Obstacle(flaw, str(error), error.hint)
+            yield PromotionObstacle(flaw, str(error), error.hint)
     if facts.unlogged and facts.dialect.is_mariadb:
-        yield unlogged(facts)
+        yield log_updates_off_obstacle(facts)
 
 
-def unlogged(facts: Facts) -> Obstacle:
+def log_updates_off_obstacle(facts: DatabaseServerFacts) -> PromotionObstacle:
     """Build the obstacle for a server that does not write replicated transactions to its binary
     log.
 
     The relay receives only what a server logs, and on MariaDB it also knows only the logged GTIDs.
     """
-    return Obstacle(
-        Flaw.UNLOGGED,
+    return PromotionObstacle(
+        PromotionObstacleKind.UNLOGGED,
         f"{facts.address} has {facts.unlogged}=OFF, so its binary log lacks what it has applied",
         f"promote another server, or restart this server with {facts.unlogged}=ON and let it "
         "replicate a new transaction",
@@ -352,29 +386,30 @@ def unlogged(facts: Facts) -> Obstacle:
 
 
 def _list_missing_data_obstacles(
-    facts: Facts, links: Sequence[ReplicaStatus]
-) -> Iterator[Obstacle]:
+    facts: DatabaseServerFacts, links: Sequence[ReplicaStatus]
+) -> Iterator[PromotionObstacle]:
     address = facts.address
     rebuild = (
-        f"promote another server, or remove that setting and run: {instance_seed_command(address)}"
+        "promote another server, or remove that setting and "
+        f"run: {format_instance_seed_command(address)}"
     )
     if filters := [each for link in links for each in link.filters] or facts.filters:
         listed = escape_and_truncate(", ".join(filters), 300)
         reason = f"{address} has every GTID, but not every row: it replicates with {listed}"
-        yield Obstacle(Flaw.FILTERS, reason, rebuild)
+        yield PromotionObstacle(PromotionObstacleKind.FILTERS, reason, rebuild)
     if facts.loading:
-        yield Obstacle(
-            Flaw.INCOMPLETE,
+        yield PromotionObstacle(
+            PromotionObstacleKind.INCOMPLETE,
             f"at {address} {facts.loading}",
             "wait until the data import has finished",
         )
     if facts.skips:
         listed = escape_and_truncate(", ".join(facts.skips), 300)
         reason = f"{address} may have skipped changes: it replicates with {listed}"
-        yield Obstacle(Flaw.SKIPS, reason, rebuild)
+        yield PromotionObstacle(PromotionObstacleKind.SKIPS, reason, rebuild)
     if facts.binlog_filters:
-        yield Obstacle(
-            Flaw.LOG_FILTERS,
+        yield PromotionObstacle(
+            PromotionObstacleKind.LOG_FILTERS,
             f"{address} has {named(facts.binlog_filters)}, so replicas would never get some of "
             "its changes",
             "promote another server, or remove the binlog filter from this server's "
@@ -382,28 +417,38 @@ def _list_missing_data_obstacles(
         )
 
 
-def _list_replication_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) -> Iterator[Obstacle]:
+def _list_replication_obstacles(
+    facts: DatabaseServerFacts, links: Sequence[ReplicaStatus]
+) -> Iterator[PromotionObstacle]:
     address, dialect = facts.address, facts.dialect
     for link in links:
         if link.delay > CAUGHT_UP_LAG_SECONDS:
             lift = "; ".join(dialect.remove_delay_statements(link.name))
             hint = f"promote another server, or lift the delay there: {lift}"
-            yield Obstacle(Flaw.DELAYED, f"{address} applies with a delay of {link.delay} s", hint)
+            yield PromotionObstacle(
+                PromotionObstacleKind.DELAYED,
+                f"{address} applies with a delay of {link.delay} s",
+                hint,
+            )
     if facts.backup_lock:
         reason = f"a session at {address} holds a backup's lock: {facts.backup_lock}"
-        yield Obstacle(
-            Flaw.LOCKED, reason, "promote another server, or end the backup that holds the lock"
+        yield PromotionObstacle(
+            PromotionObstacleKind.LOCKED,
+            reason,
+            "promote another server, or end the backup that holds the lock",
         )
     if facts.is_applier_blocked:
         reason = f"the applier of {address} waits for a lock of another session"
-        yield Obstacle(
-            Flaw.BLOCKED,
+        yield PromotionObstacle(
+            PromotionObstacleKind.BLOCKED,
             reason,
             "run SHOW PROCESSLIST on that server to find the session that holds the lock",
         )
     if not links:
         reason = f"{address} replicates neither from the relay nor from the source"
-        yield Obstacle(Flaw.STOPPED, reason, instance_add_command(address))
+        yield PromotionObstacle(
+            PromotionObstacleKind.STOPPED, reason, format_instance_add_command(address)
+        )
     # Count a replication channel whose I/O thread is reconnecting as running, because the relay
     # node or source that it was connected to may have just died.
     is_running = any(e.applies and e.receives != "No" and not e.is_login_refused for e in links)
@@ -412,8 +457,12 @@ def _list_replication_obstacles(facts: Facts, links: Sequence[ReplicaStatus]) ->
             continue
         hint = f"run there: {dialect.statement_for_channel(dialect.start, link.name)}"
         if error := link.apply_error or link.receive_error:
-            hint = f"fix the cause and {hint}; or rebuild it: {instance_seed_command(address)}"
+            hint = (
+                f"fix the cause and {hint}; or rebuild it: {format_instance_seed_command(address)}"
+            )
         # Cut the failed statement from the error text, because it may contain a password.
         error = replace(error, text=error.text.partition(" Query:")[0])
         why = error or f"its {'receiver' if link.applies else 'applier'} is stopped"
-        yield Obstacle(Flaw.STOPPED, f"{address} does not replicate: {why}", hint)
+        yield PromotionObstacle(
+            PromotionObstacleKind.STOPPED, f"{address} does not replicate: {why}", hint
+        )

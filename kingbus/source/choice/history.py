@@ -13,14 +13,14 @@ from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.state.divergence import REASON_CHARS_MAX
+from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX
 from kingbus.texts import without_backticks
 
 HISTORY_DIFFERS_PROBLEM_CODE: Final = "history-differs"
 """The problem code in `health.table` for a server whose history differs from the relay's."""
 
 
-class Difference(StrEnum):
+class DivergenceKind(StrEnum):
     """The way in which a database server's transactions differ from the relay's, for example lost
     or replaced. The values are stored in the Raft log as `HistoryDiffers.kind`.
     """
@@ -33,11 +33,12 @@ class Difference(StrEnum):
 
 
 _DIVERGENCE_MESSAGES: Final = {
-    Difference.LOST: "no longer has transactions that the relay received from it: {}",
-    Difference.PASSED: "has written other transactions in place of some that the relay has: {}",
-    Difference.REPLACED: "has other transactions than the relay received under the GTIDs {}",
-    Difference.EMPTIED: "has empty transactions in place of some that the relay has: {}",
-    Difference.WITHOUT_GTIDS: "has written transactions without GTIDs, which replicas cannot get",
+    DivergenceKind.LOST: "no longer has transactions that the relay received from it: {}",
+    DivergenceKind.PASSED: "has written other transactions in place of some that the relay has: {}",
+    DivergenceKind.REPLACED: "has other transactions than the relay received under the GTIDs {}",
+    DivergenceKind.EMPTIED: "has empty transactions in place of some that the relay has: {}",
+    DivergenceKind.WITHOUT_GTIDS: "has written transactions without "
+    "GTIDs, which replicas cannot get",
 }
 """The message for each way in which a server's transactions can differ from the relay's. Do not
 change the wording: nodes with Raft log version 11 or older parse these texts to tell the kinds
@@ -58,7 +59,7 @@ class HistoryDiffersError(MissingTransactionsError):
 
 
 def get_divergence_kind(differs: HistoryDiffers) -> str:
-    """Return the kind of a recorded divergence between a server and the relay: a `Difference`
+    """Return the kind of a recorded divergence between a server and the relay: a `DivergenceKind`
     value, or an unknown value written by a newer kingbus. Old records have no kind, so it is
     derived from their message.
     """
@@ -69,7 +70,7 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
     """Return the operator's options for a server whose history differs, with the commands in
     backticks.
     """
-    if get_divergence_kind(differs) == Difference.WITHOUT_GTIDS:
+    if get_divergence_kind(differs) == DivergenceKind.WITHOUT_GTIDS:
         return (
             "The source's gtid_mode was not ON. Nothing is pulled from it until you decide. To "
             "go on, set gtid_mode=ON there, purge its older binary logs, rebuild every replica "
@@ -113,7 +114,7 @@ def only_lacks_transactions(differs: HistoryDiffers) -> bool:
     an operator can give them up. The result is False if the server lost its own transactions or has
     different ones under the same GTIDs.
     """
-    lacks = get_divergence_kind(differs) in {Difference.PASSED, Difference.EMPTIED}
+    lacks = get_divergence_kind(differs) in {DivergenceKind.PASSED, DivergenceKind.EMPTIED}
     return lacks and not select_gtids_written_by(differs.source_uuid, decode_lost_gtids(differs))
 
 
@@ -124,7 +125,7 @@ def decode_lost_gtids(differs: HistoryDiffers) -> GtidSet:
     return GtidSet.decode(differs.lost) if differs.lost else GtidSet()
 
 
-def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffers:
+def differing(info: SourceInfo, kind: DivergenceKind, lost: GtidSet) -> HistoryDiffers:
     """Build the Raft log record which says that a server and the relay disagree about the
     transactions with the GTIDs in `lost`.
     """
@@ -132,7 +133,9 @@ def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffe
         source_uuid=info.server_uuid.lower(),
         source_address=info.address,
         kind=kind.value,
-        reason=f"{info.address} {_DIVERGENCE_MESSAGES[kind].format(lost)}"[:REASON_CHARS_MAX],
+        reason=f"{info.address} {_DIVERGENCE_MESSAGES[kind].format(lost)}"[
+            :DIVERGENCE_REASON_CHARS_MAX
+        ],
         lost=lost.encode() if lost else b"",
     )
 
@@ -144,7 +147,7 @@ def build_lost_gtids_record(
     them.
     """
     return differing(
-        info, Difference.LOST if is_current_source(info, known) else Difference.PASSED, lost
+        info, DivergenceKind.LOST if is_current_source(info, known) else DivergenceKind.PASSED, lost
     )
 
 

@@ -19,8 +19,8 @@ from uuid import uuid4
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, Position
-from kingbus.binlog.mariadb_order import without
+from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
+from kingbus.binlog.mariadb_order import rewind_before_lost_gtids
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
@@ -28,10 +28,10 @@ from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret, Sec
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
 from kingbus.servers.errors import (
     ER_TOO_MANY_CONNECTIONS,
+    ReplicationImpossibleError,
     ServerError,
     SourceBusyError,
     SourceDownError,
-    SourceUnfitError,
     SourceUnreachableError,
 )
 from kingbus.servers.group import candidate_source_addresses
@@ -41,14 +41,14 @@ from kingbus.servers.session_plan import (
     mode_change_problem,
     source_config_problem,
 )
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
-    Context,
-    Decision,
-    Proof,
+    HistoryComparison,
+    RelaySourceState,
     ServerReport,
-    StoredState,
-    decide,
+    SourceDecision,
+    SourceDecisionContext,
+    decide_source_action,
 )
 from kingbus.source.choice.fallback import (
     ConnectionWithInfo,
@@ -78,10 +78,12 @@ REPLICA_LIST_WAIT_SECONDS_MAX: Final = 1.0
 """How long to wait for the cluster's nodes to list their connected replicas. If they do not answer
 in time, the cached list is used.
 """
-_LAGGING_DECISION_CODES: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
+_LAGGING_DECISION_CODES: Final = frozenset(
+    {SourceDecisionCode.LAGGING, SourceDecisionCode.STRAY, SourceDecisionCode.LOST}
+)
 
 
-class Identity(Protocol):
+class RelayIdentityProvider(Protocol):
     """Provides the server id and UUID with which the whole cluster presents itself to a source."""
 
     def reported(self, source: str) -> tuple[str, int]: ...
@@ -89,7 +91,7 @@ class Identity(Protocol):
     def server_uuid_of(self, config: SourceConfig | None) -> str: ...
 
 
-class Connect(Protocol):
+class SourceConnector(Protocol):
     """Opens a connection and logs in; raises as `SourceConnection.open` does."""
 
     async def __call__(
@@ -107,7 +109,7 @@ class Connect(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Login:
+class SourceLoginParameters:
     """The address and credentials with which to log in at a server. `config` need not be stored.
     Without `password`, the stored password is used.
     """
@@ -115,7 +117,7 @@ class Login:
     config: SourceConfig
     address: str
     password: Secret | None = None
-    accepted: GtidSet | None = None
+    accepted_errant_gtids: GtidSet | None = None
     """Errant transactions that an operator accepts with this request."""
     is_trusted: bool = False
     """Whether the server may be sent the password even if `config` does not list its address."""
@@ -130,14 +132,14 @@ class Login:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ExaminationResult:
+class ServerExamination:
     """A decision about a server, together with the stored state and the server's report on which it
     was based.
     """
 
-    known: StoredState
+    relay_source_state: RelaySourceState
     report: ServerReport
-    decision: Decision
+    decision: SourceDecision
 
 
 def temporary_server_id() -> int:
@@ -171,8 +173,8 @@ async def _release_reserved_connection(connection: SourceConnection) -> int:
 
 
 async def examine_until_server_ready(
-    examine: Callable[[], Awaitable[ExaminationResult]],
-) -> ExaminationResult:
+    examine: Callable[[], Awaitable[ServerExamination]],
+) -> ServerExamination:
     """Repeat `examine` while the decision is to wait, since another server behind the same address
     may be ready.
 
@@ -182,13 +184,18 @@ async def examine_until_server_ready(
     while True:
         examined = await examine()
         info, decision = examined.report.info, examined.decision
-        is_open = decision.action == "wait" and decision.code != Code.UNCOMPARED
-        if not is_open or info is None or info.instance in seen or len(seen) == REACH_TRIES:
+        is_open = decision.action == "wait" and decision.code != SourceDecisionCode.UNCOMPARED
+        if (
+            not is_open
+            or info is None
+            or info.server_instance_key in seen
+            or len(seen) == REACH_TRIES
+        ):
             return examined
-        seen.add(info.instance)
+        seen.add(info.server_instance_key)
 
 
-class Inquiry:
+class SourceExaminer:
     """Connects to servers, and decides whether the relay may pull from them.
 
     `binlog_size` is the source's last known max_binlog_size in bytes, 0 if unknown.
@@ -199,10 +206,10 @@ class Inquiry:
         *,
         relay: ChannelLog,
         records: SourceRecords,
-        identity: Identity,
+        identity: RelayIdentityProvider,
         secret: Callable[[], ClusterSecret | None],
         attached: Callable[[], Collection[str]],
-        connect: Connect,
+        connect: SourceConnector,
         attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
     ) -> None:
         """Create the object that connects to database servers and decides whether the relay may
@@ -241,7 +248,7 @@ class Inquiry:
     # The following methods read the relay's own state, such as its GTID sets and the stored
     # password, without contacting a server.
 
-    def needed(self) -> GtidSet:
+    def required_gtids(self) -> GtidSet:
         """Return the GTIDs that a server must have to become the source: everything that the relay
         has received, except the transactions that an operator has abandoned with `kingbus source
         give-up`.
@@ -250,21 +257,23 @@ class Inquiry:
         giving_up = (
             GtidSet() if state.choice is None else decode_optional_gtid_set(state.choice.giving_up)
         )
-        return state.executed.subtract(state.given_up).subtract(giving_up)
+        return state.executed.subtract(state.accepted_lost_gtids).subtract(giving_up)
 
-    def _required_gtids_and_position(self) -> tuple[GtidSet, Position | None]:
+    def _required_gtids_and_position(self) -> tuple[GtidSet, MariadbGtidPosition | None]:
         """Return the GTIDs that a source must have and, for MariaDB, the corresponding GTID
         position.
         """
-        state, needed = self._relay.state, self.needed()
+        state, needed = self._relay.state, self.required_gtids()
         if state.flavor != MARIADB:
             return needed, None
-        given_up = state.executed.subtract(needed).subtract(state.left_out)
-        return needed, without(state.mariadb_position, state.executed, given_up)
+        given_up = state.executed.subtract(needed).subtract(state.gtids_skipped_by_recovery)
+        return needed, rewind_before_lost_gtids(state.mariadb_position, state.executed, given_up)
 
-    def known(
-        self, login: Login, needs: tuple[GtidSet, Position | None] | None = None
-    ) -> StoredState:
+    def collect_relay_source_state(
+        self,
+        login: SourceLoginParameters,
+        needs: tuple[GtidSet, MariadbGtidPosition | None] | None = None,
+    ) -> RelaySourceState:
         """Collect the relay's stored state for deciding whether to replicate from a server.
 
         `needs` should be taken before the server is queried. Otherwise even the source may seem to
@@ -274,22 +283,24 @@ class Inquiry:
         state, config = self._relay.state, login.config
         choice = self._records.choice(config)
         drops_files = bool(state.accepted_gap) and not state.gap_keeps_files
-        return StoredState(
+        return RelaySourceState(
             config=config,
             choice=choice,
             source=state.source,
             executed=state.executed.copy(),
-            needed=needed,
+            required_gtids=needed,
             position=position,
-            accepted=decode_optional_gtid_set(choice.accepted).union(login.accepted or GtidSet()),
-            before_start=state.before_start,
+            accepted_errant_gtids=decode_optional_gtid_set(choice.accepted).union(
+                login.accepted_errant_gtids or GtidSet()
+            ),
+            gtids_before_newest_file=state.mariadb_gtids_before_last_file,
             purged=state.accepted_gap.union(state.executed if drops_files else state.purged),
             live_domains=self._undeleted_gtid_domains(),
             is_empty=state.is_empty,
             flavor=state.flavor,
             differing=self._records.differing(),
-            own_id=self._identity.server_id_of(config),
-            own_uuid=self._identity.server_uuid_of(config),
+            relay_server_id=self._identity.server_id_of(config),
+            relay_server_uuid=self._identity.server_uuid_of(config),
         )
 
     def _undeleted_gtid_domains(self) -> frozenset[int]:
@@ -299,10 +310,14 @@ class Inquiry:
         newest = state.executed.subtract(
             decode_optional_gtid_set(state.previous_gtids(state.files[-1]))
         )
-        return frozenset(Position.of(newest.union(state.before_start)).last)
+        return frozenset(
+            MariadbGtidPosition.from_gtid_set(
+                newest.union(state.mariadb_gtids_before_last_file)
+            ).last
+        )
 
     @property
-    def has_key(self) -> bool:
+    def has_cluster_key(self) -> bool:
         """Whether this node has the cluster key, and so can decrypt the stored password."""
         return self._secret() is not None
 
@@ -320,7 +335,7 @@ class Inquiry:
 
     def _decrypt_source_password(self, config: SourceConfig) -> Secret:
         """Decrypt and return the currently stored password. Raises SourceUnreachableError or
-        SourceUnfitError.
+        ReplicationImpossibleError.
         """
         stored = self._relay.state.source_config
         if stored is not None and stored.user == config.user:
@@ -335,7 +350,7 @@ class Inquiry:
         try:
             return Secret(secret.open(config.password, SOURCE_PASSWORD_PURPOSE))
         except SecretError as error:
-            raise SourceUnfitError(
+            raise ReplicationImpossibleError(
                 "the stored password cannot be read, so the relay cannot log in at the source: "
                 f"{error}"
             ) from error
@@ -343,7 +358,7 @@ class Inquiry:
     # The following methods open connections to database servers, and query their identity and
     # settings.
 
-    async def connect(self, login: Login) -> SourceConnection:
+    async def connect(self, login: SourceLoginParameters) -> SourceConnection:
         """Open a connection and log in. The caller must close the connection."""
         config, choice = login.config, self._relay.state.choice
         is_chosen = choice is not None and login.address == choice.address
@@ -378,7 +393,7 @@ class Inquiry:
             self.down_since = None
         return connection
 
-    def _is_trusted_address(self, login: Login) -> bool:
+    def _is_trusted_address(self, login: SourceLoginParameters) -> bool:
         """Return whether the address is stored in the relay's state, and so may be sent the
         password.
 
@@ -389,10 +404,12 @@ class Inquiry:
         return (
             login.address in candidate_source_addresses(config, self._relay.state.source)
             or login.address == self._records.choice(config).address
-            or any(each.address == login.address for each in self._records.instances())
+            or any(each.address == login.address for each in self._records.list_recorded_servers())
         )
 
-    async def open(self, login: Login) -> tuple[SourceConnection, SourceInfo]:
+    async def connect_and_query_info(
+        self, login: SourceLoginParameters
+    ) -> tuple[SourceConnection, SourceInfo]:
         """Open a connection, and return it with the server's description of itself. The caller must
         close the connection.
         """
@@ -400,7 +417,9 @@ class Inquiry:
             return await login.fallback.open()
         return await self.ask(login, await self.connect(login))
 
-    def add_spare_connection_fallback(self, login: Login, take: SpareConnectionGetter) -> Login:
+    def add_spare_connection_fallback(
+        self, login: SourceLoginParameters, take: SpareConnectionGetter
+    ) -> SourceLoginParameters:
         """Return a copy of `login` for a semi-sync binlog dump. If a new login fails or hangs, the
         copy falls back to a connection that was opened in advance.
         """
@@ -410,7 +429,9 @@ class Inquiry:
             login, fallback=SpareConnectionFallback(log_in=log_in, take_spare=take, ask=ask)
         )
 
-    async def ask(self, login: Login, connection: SourceConnection) -> ConnectionWithInfo:
+    async def ask(
+        self, login: SourceLoginParameters, connection: SourceConnection
+    ) -> ConnectionWithInfo:
         """Ask the server about itself. Closes the connection if that fails."""
         try:
             # Announce a random replica UUID on this connection. MySQL allows one binlog dump per
@@ -433,7 +454,9 @@ class Inquiry:
             info, self._relay.state.executed, self._relay.state.source
         )
 
-    async def reach(self, login: Login, info: SourceInfo) -> tuple[SourceConnection, SourceInfo]:
+    async def reach(
+        self, login: SourceLoginParameters, info: SourceInfo
+    ) -> tuple[SourceConnection, SourceInfo]:
         """Open another connection to the server that `info` describes, and return it with the
         server's current info.
 
@@ -441,22 +464,22 @@ class Inquiry:
         times, and then raises SourceUnreachableError.
         """
         for _ in range(REACH_TRIES):
-            connection, now = await self.open(login)
-            if now.instance == info.instance:
+            connection, now = await self.connect_and_query_info(login)
+            if now.server_instance_key == info.server_instance_key:
                 return connection, replace(now, replication=info.replication)
             connection.close()
         raise SourceUnreachableError(f"{login.address} became another server")
 
-    async def check_privilege(self, login: Login) -> None:
+    async def check_privilege(self, login: SourceLoginParameters) -> None:
         """Raise SourcePrivilegeError unless the user may replicate from this node's host."""
         with closing(await self.connect(login)) as connection:
             await _register_temporarily(connection)
 
-    async def info(self, login: Login) -> SourceInfo:
+    async def info(self, login: SourceLoginParameters) -> SourceInfo:
         """Log in at a database server, return its identity, settings and GTID sets, and
         disconnect.
         """
-        connection, info = await self.open(login)
+        connection, info = await self.connect_and_query_info(login)
         connection.close()
         return info
 
@@ -465,13 +488,13 @@ class Inquiry:
 
     async def examine(
         self,
-        login: Login,
-        context: Callable[[], Context],
+        login: SourceLoginParameters,
+        context: Callable[[], SourceDecisionContext],
         *,
         compare_seconds: float = math.inf,
         waits: bool = True,
         registers: bool = True,
-    ) -> ExaminationResult:
+    ) -> ServerExamination:
         """Query the server at an address, and decide whether the relay may pull from it.
 
         If comparing transactions takes more than `compare_seconds`, the decision is `uncompared`,
@@ -486,14 +509,14 @@ class Inquiry:
         return examined
 
     async def examine_and_connect_for_dump(
-        self, login: Login, context: Callable[[], Context]
-    ) -> tuple[ExaminationResult, SourceConnection | None]:
+        self, login: SourceLoginParameters, context: Callable[[], SourceDecisionContext]
+    ) -> tuple[ServerExamination, SourceConnection | None]:
         """Decide whether to pull from a server. Return the decision and, if it is to pull, the
         connection on which it was made.
         """
         kept: SourceConnection | None = None
 
-        async def examine() -> ExaminationResult:
+        async def examine() -> ServerExamination:
             nonlocal kept
             examined, kept = await self._query_and_decide(login, context, keeps=True)
             return examined
@@ -503,20 +526,22 @@ class Inquiry:
 
     async def _query_and_decide(
         self,
-        login: Login,
-        context: Callable[[], Context],
+        login: SourceLoginParameters,
+        context: Callable[[], SourceDecisionContext],
         *,
         compare_seconds: float = math.inf,
         waits: bool = True,
         registers: bool = False,
         keeps: bool = False,
-    ) -> tuple[ExaminationResult, SourceConnection | None]:
+    ) -> tuple[ServerExamination, SourceConnection | None]:
         needs = self._required_gtids_and_position()
 
-        def decide_from_report(report: ServerReport) -> ExaminationResult:
-            known = self.known(login, needs)
-            return ExaminationResult(
-                known=known, report=report, decision=decide(known, report, context())
+        def decide_from_report(report: ServerReport) -> ServerExamination:
+            known = self.collect_relay_source_state(login, needs)
+            return ServerExamination(
+                relay_source_state=known,
+                report=report,
+                decision=decide_source_action(known, report, context()),
             )
 
         connection: SourceConnection | None = None
@@ -526,8 +551,8 @@ class Inquiry:
             if reason := source_config_problem(config) or flavor_mismatch_problem(
                 state.flavor, config
             ):
-                raise SourceUnfitError(reason)
-            connection, info = await self.open(login)
+                raise ReplicationImpossibleError(reason)
+            connection, info = await self.connect_and_query_info(login)
             info = replace(
                 info, replication=await connection.replication(self._newest_binlog_file_names())
             )
@@ -540,23 +565,26 @@ class Inquiry:
                 info = replace(info, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
                 info = self._include_applied_gtids(info)
                 found = decide_from_report(await self._build_server_report(info))
-            if found.decision.pulls or found.decision.code == Code.UNCOMPARED:
+            if (
+                found.decision.allows_replication
+                or found.decision.code == SourceDecisionCode.UNCOMPARED
+            ):
                 await self._check_login(login, info, connection, registers=registers)
-            if found.decision.code == Code.UNCOMPARED:
+            if found.decision.code == SourceDecisionCode.UNCOMPARED:
                 unused, connection = connection, None
                 self.comparing += keeps
                 try:
                     proof = await self._compare_transactions(
-                        login, found.known, info, unused, compare_seconds
+                        login, found.relay_source_state, info, unused, compare_seconds
                     )
                 finally:
                     self.comparing -= keeps
-                if keeps and proof is not None and not proof.has_fault:
+                if keeps and proof is not None and not proof.has_mismatch_or_refusal:
                     connection, info = await self.reach(login, info)
                 found = decide_from_report(
                     replace(await self._build_server_report(info), proof=proof)
                 )
-            if keeps and found.decision.pulls:
+            if keeps and found.decision.allows_replication:
                 kept, connection = connection, None
                 return found, kept
             return found, None
@@ -568,16 +596,19 @@ class Inquiry:
             if connection is not None:
                 connection.close()
 
-    def _may_catch_up(self, found: ExaminationResult, context: Context) -> bool:
+    def _may_catch_up(self, found: ServerExamination, context: SourceDecisionContext) -> bool:
         """Return whether the server lacks some of the relay's transactions, so that it should be
         queried again after a short pause.
 
         If the decision is only that transactions must still be compared, check what the decision
         would be after a successful comparison.
         """
-        if found.decision.code == Code.UNCOMPARED:
-            supposed = replace(found.report, proof=Proof())
-            return decide(found.known, supposed, context).code in _LAGGING_DECISION_CODES
+        if found.decision.code == SourceDecisionCode.UNCOMPARED:
+            supposed = replace(found.report, proof=HistoryComparison())
+            return (
+                decide_source_action(found.relay_source_state, supposed, context).code
+                in _LAGGING_DECISION_CODES
+            )
         return found.decision.code in _LAGGING_DECISION_CODES
 
     def _newest_binlog_file_names(self) -> list[str]:
@@ -590,7 +621,9 @@ class Inquiry:
 
     async def _build_server_report(self, info: SourceInfo) -> ServerReport:
         return ServerReport(
-            address=info.address, info=info, is_attached=await self._replicates_from_relay(info)
+            address=info.address,
+            info=info,
+            replicates_from_relay=await self._replicates_from_relay(info),
         )
 
     async def _replicates_from_relay(self, info: SourceInfo) -> bool:
@@ -617,7 +650,12 @@ class Inquiry:
         return True
 
     async def _check_login(
-        self, login: Login, info: SourceInfo, connection: SourceConnection, *, registers: bool
+        self,
+        login: SourceLoginParameters,
+        info: SourceInfo,
+        connection: SourceConnection,
+        *,
+        registers: bool,
     ) -> None:
         """Raise an error if the MySQL user may not replicate, or if the relay cannot switch between
         file positions and GTIDs at this server.
@@ -625,18 +663,18 @@ class Inquiry:
         state = self._relay.state
         await check_switch_to_gtid_mode(state, login.config, info, connection)
         if reason := mode_change_problem(state, login.config):
-            raise SourceUnfitError(reason)
+            raise ReplicationImpossibleError(reason)
         if registers:
             await _register_temporarily(connection)
 
     async def _compare_transactions(
         self,
-        login: Login,
-        known: StoredState,
+        login: SourceLoginParameters,
+        known: RelaySourceState,
         info: SourceInfo,
         connection: SourceConnection,
         compare_seconds: float,
-    ) -> Proof | None:
+    ) -> HistoryComparison | None:
         """Compare the server's transactions with the relay's.
 
         The given connection is used up before another is opened, because the user may be allowed

@@ -11,13 +11,13 @@ from typing import Final, Protocol
 
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.servers.errors import SourceUnfitError
+from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.server_info import POSITION_MODE, SourceInfo, is_current_source
 from kingbus.servers.session_plan import changes_replication_mode
 from kingbus.state.by_position import (
-    GTID_MODE_CHANGE_VERSION,
     GTIDS_BY_POSITION_KEY,
-    inherited_settings,
+    MIN_VERSION_FOR_GTID_MODE_CHANGE,
+    settings_for_next_connection,
 )
 from kingbus.state.relay_state import RelayState
 
@@ -35,15 +35,15 @@ class PositionChecker(Protocol):
 async def check_switch_to_gtid_mode(
     state: RelayState, config: SourceConfig, info: SourceInfo, source: PositionChecker
 ) -> None:
-    """Raise SourceUnfitError if the relay should change to GTIDs, but has not reached the source's
-    newest binlog file.
+    """Raise ReplicationImpossibleError if the relay should change to GTIDs, but has not reached the
+    source's newest binlog file.
 
     The caller has checked that the source's `gtid_mode` is ON.
     """
     if config.mode == POSITION_MODE or not changes_replication_mode(state, config):
         return
     if not is_current_source(info, state.source):
-        raise SourceUnfitError(
+        raise ReplicationImpossibleError(
             f"{info.address} is not the server that the relay was pulling from by position",
             hint="switch the relay to GTID mode on its current source first, and change the "
             "source afterwards",
@@ -53,7 +53,7 @@ async def check_switch_to_gtid_mode(
     if await source.reaches_position(
         f"{base}.{int(number) + 1:0{len(number)}}", FIRST_EVENT_POSITION
     ):
-        raise SourceUnfitError(
+        raise ReplicationImpossibleError(
             "the relay can change to GTIDs only in the source's newest file, but is still "
             f"reading binlog file {name}",
             hint=f"let the relay catch up by file position first: {_RETURN_TO_POSITION_MODE_HINT}",
@@ -66,13 +66,13 @@ def settings_for_new_session(
     """Return the settings to store with a new replication session. When the relay switches from
     file positions to GTIDs, they record the GTIDs that it had received by position.
 
-    Raises SourceUnfitError for such a switch if any node runs a version too old to keep these
-    settings.
+    Raises ReplicationImpossibleError for such a switch if any node runs a version too old to keep
+    these settings.
     """
     if not changes_replication_mode(state, config):
-        return inherited_settings(state.source)
-    if lowest_version < GTID_MODE_CHANGE_VERSION:
-        raise SourceUnfitError(
+        return settings_for_next_connection(state.source)
+    if lowest_version < MIN_VERSION_FOR_GTID_MODE_CHANGE:
+        raise ReplicationImpossibleError(
             "the relay can change to GTIDs only when all members are upgraded",
             hint="until the upgrade is complete, return to position mode: kingbus source "
             f"stop, {_RETURN_TO_POSITION_MODE_HINT}",

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
@@ -28,7 +28,11 @@ from kingbus.source.choice.content import (
     is_different_transaction,
     matches_fingerprint,
 )
-from kingbus.source.choice.decision import Proof, StoredState, find_possibly_errant_gtids
+from kingbus.source.choice.decision import (
+    HistoryComparison,
+    RelaySourceState,
+    find_possibly_errant_gtids,
+)
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX
 from kingbus.source.choice.history import boundary_gtids, decode_lost_gtids
@@ -40,7 +44,7 @@ from kingbus.source.choice.samples import (
     find_stored_transaction,
     read_fetched_transaction,
 )
-from kingbus.state.choice import left_out_at, select_gtids_written_by
+from kingbus.state.choice import get_gtids_skipped_by_recovery, select_gtids_written_by
 from kingbus.state.gaps import purged_before_first_file
 
 SEARCH_SECONDS_MAX: Final = 20.0
@@ -81,7 +85,7 @@ class HistoryComparer:
     def __init__(
         self,
         relay: ChannelLog,
-        known: StoredState,
+        known: RelaySourceState,
         info: SourceInfo,
         reach: ServerReconnector,
         *,
@@ -96,8 +100,8 @@ class HistoryComparer:
         self._sets = server_gtid_sets(info)
         self._reach = reach
         self._server_id = server_id
-        self._left_out = left_out_at(known.choice, info.server_uuid)
-        self.proof: Proof | None = None
+        self._left_out = get_gtids_skipped_by_recovery(known.choice, info.server_uuid)
+        self.proof: HistoryComparison | None = None
         """The result of the transaction comparison as far as it is certain, or None. A caller that
         cancels `run` on a timeout can still use this value.
         """
@@ -110,16 +114,18 @@ class HistoryComparer:
         when a dump resumes.
         """
         known, info = self._known, self._info
-        if lost := self._sets.find_irrecoverable_gtids(known.needed, known.source, known.position):
-            self.proof = Proof()
-            with self._best_effort_search():
+        if lost := self._sets.find_irrecoverable_gtids(
+            known.required_gtids, known.source, known.position
+        ):
+            self.proof = HistoryComparison()
+            with self._limit_time_and_ignore_errors():
                 await self._find_rewritten_transactions(lost)
             return
         differs = known.find_recorded_divergence(info.server_uuid)
         if differs is not None and not await self._has_regained_lost_gtids(
             decode_lost_gtids(differs)
         ):
-            self.proof = Proof()
+            self.proof = HistoryComparison()
             return
         found = await self._compare_last_transaction()
         # Also compare the GTIDs about which any server is recorded to disagree with the relay. If a
@@ -131,28 +137,34 @@ class HistoryComparer:
             for gtid in boundary_gtids(decode_lost_gtids(differs))
         ]
         for gtid in (
-            *self._sets.list_last_own_gtids(known.needed),
+            *self._sets.list_last_own_gtids(known.required_gtids),
             *rewritten[:COMPARED_TRANSACTIONS_MAX],
         ):
-            is_enough = found.compared is not None and is_current_source(info, known.source)
-            if found.has_fault or (is_enough and is_short_of_connections()):
+            is_enough = found.matching_gtid is not None and is_current_source(info, known.source)
+            if found.has_mismatch_or_refusal or (is_enough and is_short_of_connections()):
                 break
             stored = await find_stored_transaction(self._relay, *gtid)
-            if stored is not None and self._is_comparable(stored[0]) and gtid != found.compared:
+            if (
+                stored is not None
+                and self._is_comparable(stored[0])
+                and gtid != found.matching_gtid
+            ):
                 shown = await self._fetch_from_server(stored[0])
                 # If the server cannot send this transaction, keep the earlier successful
                 # comparison. A former source that was rebuilt still lists its old GTIDs, but no
                 # longer has them in its binary log.
-                if shown.sample is not None or found.compared is None:
+                if shown.sample is not None or found.matching_gtid is None:
                     found = await self._compare_transaction(stored, shown)
-        if not found.has_fault and not is_current_source(info, known.source):
+        if not found.has_mismatch_or_refusal and not is_current_source(info, known.source):
             errant, abandoned = (
                 await self._find_earlier_errant_gtids(),
                 await self._find_abandoned_transaction(),
             )
             found = replace(found, errant=errant, abandoned=abandoned)
-            found = replace(found, has_applied=await self._has_left_out_transactions())
-        self.proof = replace(found, is_back=differs is not None)
+            found = replace(
+                found, has_recovery_skipped_gtids=await self._has_left_out_transactions()
+            )
+        self.proof = replace(found, has_regained_lost_gtids=differs is not None)
 
     async def _has_left_out_transactions(self) -> bool:
         for gtid in boundary_gtids(self._left_out)[:2]:
@@ -174,17 +186,21 @@ class HistoryComparer:
         hiding = self._sets.list_gtids_masking_errant(known.executed)
         if not hiding:
             return found
-        had = known.executed.union(known.accepted)
-        start = Position.of(purged_before_first_file(self._relay.state))
+        had = known.executed.union(known.accepted_errant_gtids)
+        start = MariadbGtidPosition.from_gtid_set(purged_before_first_file(self._relay.state))
         for key, tag, first in hiding:
             stored = await find_stored_transaction(self._relay, key, tag, first)
             if stored is None or not self._is_comparable(stored[0]):
                 continue
             shown = await self._fetch_from_server(stored[0])
             last = (
-                last_sequence_by_server(shown.before).get(key, 0) if shown.sample is not None else 0
+                last_sequence_by_server(shown.preceding_gtids).get(key, 0)
+                if shown.sample is not None
+                else 0
             )
-            if start.end_of(key) < last < first and not had.contains_gtid(key, "", last):
+            if start.sequence_in_domain(key) < last < first and not had.contains_gtid(
+                key, "", last
+            ):
                 found.add(key, "", last, last)
         return found
 
@@ -202,7 +218,7 @@ class HistoryComparer:
                     return str(lost)
         return ""
 
-    def _best_effort_search(self) -> contextlib.ExitStack:
+    def _limit_time_and_ignore_errors(self) -> contextlib.ExitStack:
         """Return a context that limits the time and ignores errors.
 
         It is used to find more details of a difference that is already certain.
@@ -222,14 +238,18 @@ class HistoryComparer:
             # An operator has run `kingbus source accept-gap` to drop the relay's binlog files in
             # favor of the source's history, so those files are no basis for a comparison.
             return False
-        is_needed = self._known.needed.contains_gtid(*gtid) and not self._left_out.contains_gtid(
+        is_needed = self._known.required_gtids.contains_gtid(
             *gtid
-        )
-        if not is_needed or self._known.accepted.contains_gtid(*gtid) or stored.is_empty:
+        ) and not self._left_out.contains_gtid(*gtid)
+        if (
+            not is_needed
+            or self._known.accepted_errant_gtids.contains_gtid(*gtid)
+            or stored.is_empty
+        ):
             return False
         return self._sets.has_gtid_in_binlog(gtid)
 
-    async def _compare_last_transaction(self) -> Proof:
+    async def _compare_last_transaction(self) -> HistoryComparison:
         """Compare the last transaction that both the server and the relay have, and look for errant
         transactions before it.
         """
@@ -249,34 +269,34 @@ class HistoryComparer:
             # transaction, which may have been injected at any later time.
             is_in_place = shown.sample is not None and not shown.sample.is_empty
             if is_in_place and (errant := self._select_errant_gtids(shown, suspects)):
-                return Proof(errant=errant)
+                return HistoryComparison(errant=errant)
             if shown.sample is None or not (shown.sample.is_empty and stored[0].is_housekeeping):
                 return await self._compare_transaction(stored, shown)
             passed.add(stored[0].gtid)
-        return Proof()
+        return HistoryComparison()
 
     def _select_errant_gtids(self, shown: FetchedTransaction, suspects: GtidSet) -> GtidSet:
         """Return the GTIDs in `suspects` that are errant transactions, because they precede the
         fetched transaction `shown` in the server's binary log although the relay never received
         them.
         """
-        return self._sets.select_errant_gtids(shown.before, suspects, self._known.executed)
+        return self._sets.select_errant_gtids(shown.preceding_gtids, suspects, self._known.executed)
 
     async def _compare_transaction(
         self, stored: StoredTransaction, shown: FetchedTransaction
-    ) -> Proof:
+    ) -> HistoryComparison:
         """Compare the relay's transaction `stored` with the server's copy `shown`. If they differ,
         also search for the earlier transactions that differ, and include their GTIDs in the result.
         """
         sample = stored[0]
         if shown.sample is None:
-            return Proof(refusal=f"{sample} could not be compared: {shown.refusal}")
+            return HistoryComparison(refusal=f"{sample} could not be compared: {shown.refusal}")
         is_harmless = shown.sample.is_empty and sample.is_housekeeping
         if is_harmless or not self._do_transactions_differ(stored, shown.sample):
-            return Proof(compared=sample.gtid)
+            return HistoryComparison(matching_gtid=sample.gtid)
         uuid, tag, last = sample.gtid
         self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
-        with self._best_effort_search():
+        with self._limit_time_and_ignore_errors():
             await self._bisect_first_differing_gtid(uuid, tag, last)
         assert self.proof is not None
         return self.proof
@@ -284,11 +304,13 @@ class HistoryComparer:
     def _record_differing_gtids(
         self, uuid: bytes, tag: str, first: int, last: int, *, is_emptied: bool
     ) -> None:
-        before = self.proof or Proof()
-        gtids = before.replaced.copy()
+        before = self.proof or HistoryComparison()
+        gtids = before.conflicting_gtids.copy()
         gtids.add(uuid, tag, first, last)
-        is_emptied &= before.is_emptied or not before.replaced
-        self.proof = Proof(replaced=gtids.intersect(self._known.needed), is_emptied=is_emptied)
+        is_emptied &= before.is_emptied or not before.conflicting_gtids
+        self.proof = HistoryComparison(
+            conflicting_gtids=gtids.intersect(self._known.required_gtids), is_emptied=is_emptied
+        )
 
     async def _bisect_first_differing_gtid(self, uuid: bytes, tag: str, last: int) -> None:
         """Transaction number `last` of this UUID differs between the server and the relay. Find the
@@ -354,7 +376,10 @@ class HistoryComparer:
         # Compare an empty transaction by its commit time, because a replica logs no rows for a
         # statement that changed none.
         if theirs.is_empty:
-            return not sample.committed or sample.committed != theirs.committed
+            return (
+                not sample.original_commit_microseconds
+                or sample.original_commit_microseconds != theirs.original_commit_microseconds
+            )
         one = GtidSet()
         one.add(*sample.gtid, sample.gtid[2])
         is_writer = bool(select_gtids_written_by(info.server_uuid, one)) and not info.is_galera
@@ -386,7 +411,7 @@ class HistoryComparer:
                 if errant := self._select_errant_gtids(shown, also):
                     # Save the errant GTIDs found so far in `proof`, so that the caller still gets
                     # them if its timeout cancels this binlog dump.
-                    self.proof = Proof(errant=errant)
+                    self.proof = HistoryComparison(errant=errant)
             if shown.sample is not None:
                 break
         return shown

@@ -5,7 +5,11 @@ one replica and not the others. This module does no I/O.
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kingbus.source.choice.fitness import Judgement, newer_version_warning, rank_for_failover
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    newer_version_warning,
+    rank_for_failover,
+)
 from kingbus.texts import escape_and_truncate
 
 EXPLAINED_SERVERS_MAX: Final = 16
@@ -19,7 +23,7 @@ API's `ExplainChoice` enforces this limit and `EXPLAINED_SERVERS_MAX` too.
 
 
 def explain_candidate_choice(
-    chosen: str, judgements: Iterable[Judgement], excluded: Mapping[str, str]
+    chosen: str, judgements: Iterable[PromotionAssessment], excluded: Mapping[str, str]
 ) -> list[str]:
     """Explain an automatic failover: return one sentence on why the replica at the address `chosen`
     is promoted, and one for each other server on why it is not.
@@ -56,7 +60,7 @@ def explain_candidate_choice(
     return [escape_and_truncate(each, REASON_CHARACTERS_MAX) for each in reasons]
 
 
-def _describe_replication_lag(found: Judgement) -> str:
+def _describe_replication_lag(found: PromotionAssessment) -> str:
     if found.verdict == "ready":
         return "has caught up"
     if found.seconds_behind:
@@ -64,7 +68,9 @@ def _describe_replication_lag(found: Judgement) -> str:
     return "is not known to have caught up with the source"
 
 
-def _why_not_chosen(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
+def _why_not_chosen(
+    other: PromotionAssessment, winner: PromotionAssessment | None, versions: Mapping[str, str]
+) -> str:
     """Explain why a server was not chosen for promotion, by naming the criterion that ranks it
     after the `winner`.
     """

@@ -13,34 +13,39 @@ from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, Source
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.server_info import is_current_source
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
-    Decision,
+    RelaySourceState,
     ServerReport,
-    StoredState,
+    SourceDecision,
     awaits_promotion,
     looks_like_primary,
 )
 from kingbus.state.choice import (
     REASON_EQUIVALENT_PEER,
     REASON_FAILOVER,
-    choice_for_config,
-    copy_with_next_number,
+    build_record_for_new_source,
+    copy_with_next_revision,
     decode_optional_gtid_set,
-    encoded,
-    implied_choice,
-    left_out_at,
-    replaced,
+    derive_source_record,
+    encode_optional_gtid_set,
+    get_gtids_skipped_by_recovery,
+    update_source_for_new_config,
 )
 from kingbus.state.command import (
-    INSTANCES_VERSION,
-    PROMOTION_VERSION,
-    SOURCE_CHOICE_VERSION,
-    SUSPECT_SERVERS_VERSION,
+    MIN_VERSION_FOR_INSTANCE_LIST,
+    MIN_VERSION_FOR_PROMOTIONS,
+    MIN_VERSION_FOR_SOURCE_RECORD,
+    MIN_VERSION_FOR_SUSPECT_SERVERS,
     version_needed,
 )
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.instances import Instance, instances_of, mark_wiped_servers_suspect, note_roles
+from kingbus.state.instances import (
+    DatabaseInstance,
+    list_instances,
+    mark_wiped_servers_suspect,
+    record_roles_after_source_change,
+)
 from kingbus.state.suspects import mark_servers_with_extra_rows
 
 _CHOICE_UPDATE_ATTEMPTS: Final = 5
@@ -53,7 +58,7 @@ class ChoiceChangedError(KingbusError):
 
 
 def derive_source_choice(
-    known: StoredState, report: ServerReport, decision: Decision
+    known: RelaySourceState, report: ServerReport, decision: SourceDecision
 ) -> SourceChoice:
     """Return the updated record of which server is the source, after a decision to replicate from
     the reported server. If nothing changes, return the current record itself.
@@ -61,9 +66,9 @@ def derive_source_choice(
     choice, info = known.choice, report.info
     assert info is not None
     uuid = info.server_uuid.lower()
-    is_replica = not looks_like_primary(info, is_attached=report.is_attached)
+    is_replica = not looks_like_primary(info, is_attached=report.replicates_from_relay)
     if decision.action == "change":
-        found = replaced(
+        found = build_record_for_new_source(
             choice,
             known.executed,
             address=report.address,
@@ -71,9 +76,11 @@ def derive_source_choice(
             reason=decision.code.value,
         )
         is_member = info.is_galera or (info.group is not None and bool(info.group.members))
-        keeps_role = decision.code == Code.PEER and is_member and bool(choice.server_uuid)
+        keeps_role = (
+            decision.code == SourceDecisionCode.PEER and is_member and bool(choice.server_uuid)
+        )
         found.is_replica = choice.is_replica if keeps_role else is_replica
-        if decision.code == Code.PEER and uuid == choice.server_uuid:
+        if decision.code == SourceDecisionCode.PEER and uuid == choice.server_uuid:
             # This is the same server under a new address, so keep its recorded role. Otherwise a
             # primary that has been made read-only would look like a replica that the operator chose
             # on purpose.
@@ -82,9 +89,9 @@ def derive_source_choice(
         return _add_skipped_gtids_to_choice(found, known, report)
     if choice.server_uuid and choice.number and (is_replica or not choice.is_replica):
         return choice
-    found = copy_with_next_number(choice)
+    found = copy_with_next_revision(choice)
     found.server_uuid, found.is_replica = uuid, is_replica
-    if report.is_attached and choice.is_new:
+    if report.replicates_from_relay and choice.is_new:
         # The newly configured source is still a replica of the relay, so record it as a failover
         # target that has yet to be promoted.
         found.reason = REASON_FAILOVER
@@ -94,7 +101,7 @@ def derive_source_choice(
 
 
 def _add_skipped_gtids_to_choice(
-    choice: SourceChoice, known: StoredState, report: ServerReport
+    choice: SourceChoice, known: RelaySourceState, report: ServerReport
 ) -> SourceChoice:
     """When the source changes, record in `choice` the transactions that the new source is allowed
     to lack: those abandoned with `kingbus source give-up`, and those that a point-in-time recovery
@@ -106,13 +113,18 @@ def _add_skipped_gtids_to_choice(
     info = report.info
     assert info is not None
     if not is_current_source(info, known.source):
-        if report.proof is None or not report.proof.has_applied:
-            left_out = left_out_at(choice, info.server_uuid)
-            choice.left_out = encoded(decode_optional_gtid_set(choice.left_out).union(left_out))
+        if report.proof is None or not report.proof.has_recovery_skipped_gtids:
+            left_out = get_gtids_skipped_by_recovery(choice, info.server_uuid)
+            choice.left_out = encode_optional_gtid_set(
+                decode_optional_gtid_set(choice.left_out).union(left_out)
+            )
         given_up = decode_optional_gtid_set(choice.given_up).union(
             decode_optional_gtid_set(choice.giving_up)
         )
-        choice.given_up, choice.giving_up = encoded(given_up.subtract(info.gtid_executed)), b""
+        choice.given_up, choice.giving_up = (
+            encode_optional_gtid_set(given_up.subtract(info.gtid_executed)),
+            b"",
+        )
     return choice
 
 
@@ -143,40 +155,43 @@ class SourceRecords:
         """
         state = self._relay.state
         if state.choice is not None:
-            return choice_for_config(
+            return update_source_for_new_config(
                 state.choice, state.executed, state.source_config, config, state.source
             )
         if self._choice is not None:
-            return choice_for_config(self._choice[0], state.executed, self._choice[1], config)
+            return update_source_for_new_config(
+                self._choice[0], state.executed, self._choice[1], config
+            )
         stored = state.source_config
         if stored is None or not stored.addresses:
-            return implied_choice(config, state.source, has_session=False)
-        implied = implied_choice(stored, state.source, has_session=bool(state.session))
-        return choice_for_config(implied, state.executed, stored, config)
+            return derive_source_record(config, state.source, has_session=False)
+        implied = derive_source_record(stored, state.source, has_session=bool(state.session))
+        return update_source_for_new_config(implied, state.executed, stored, config)
 
     @property
-    def is_logged(self) -> bool:
+    def can_record_source_choice(self) -> bool:
         """Whether all cluster nodes are new enough for the selected source to be recorded in the
         Raft log.
         """
         return (
-            self._relay.state.choice is not None or self.lowest_version() >= SOURCE_CHOICE_VERSION
+            self._relay.state.choice is not None
+            or self.lowest_version() >= MIN_VERSION_FOR_SOURCE_RECORD
         )
 
-    async def choose(self, choice: SourceChoice) -> None:
+    async def store_source_choice(self, choice: SourceChoice) -> None:
         """Store the record of which server is the source. Raises ChoiceChangedError if another
         record was stored first, and the Raft node's errors.
         """
         state, proposed = self._relay.state, copy_protobuf_message(choice)
-        if not self.is_logged:
+        if not self.can_record_source_choice:
             assert state.source_config is not None
             self._choice = proposed, state.source_config
             return
         proposed.channel = state.channel
         if state.choice is None:
             proposed.number = 1
-        elif self.keeps_instances:
-            note_roles(state.choice, proposed)
+        elif self.can_record_instances:
+            record_roles_after_source_change(state.choice, proposed)
             if self.can_record_row_loss:
                 mark_wiped_servers_suspect(proposed)
                 mark_servers_with_extra_rows(state.choice, proposed)
@@ -187,40 +202,46 @@ class SourceRecords:
             )
 
     @property
-    def keeps_promotions(self) -> bool:
+    def can_record_promotions(self) -> bool:
         """Whether all members run a version that records promotions and whether commits are
         safe.
         """
-        return self._relay.state.choice is not None and self.lowest_version() >= PROMOTION_VERSION
+        return (
+            self._relay.state.choice is not None
+            and self.lowest_version() >= MIN_VERSION_FOR_PROMOTIONS
+        )
 
     @property
-    def keeps_instances(self) -> bool:
+    def can_record_instances(self) -> bool:
         """Whether all cluster nodes run a version that records database servers and maintenance
         periods.
         """
-        return self._relay.state.choice is not None and self.lowest_version() >= INSTANCES_VERSION
+        return (
+            self._relay.state.choice is not None
+            and self.lowest_version() >= MIN_VERSION_FOR_INSTANCE_LIST
+        )
 
     @property
     def can_record_row_loss(self) -> bool:
         """Whether all cluster nodes run a version that records which servers may have lost rows."""
         return (
             self._relay.state.choice is not None
-            and self.lowest_version() >= SUSPECT_SERVERS_VERSION
+            and self.lowest_version() >= MIN_VERSION_FOR_SUSPECT_SERVERS
         )
 
-    def instances(self) -> list[Instance]:
+    def list_recorded_servers(self) -> list[DatabaseInstance]:
         """Return the recorded database servers, or an empty list while no source is stored."""
         config = self._relay.state.source_config
         if config is None or not config.addresses:
             return []
-        return instances_of(self.choice(config), config)
+        return list_instances(self.choice(config), config)
 
-    async def amend(self, change: Callable[[SourceChoice], None]) -> SourceChoice:
+    async def update_source_choice(self, change: Callable[[SourceChoice], None]) -> SourceChoice:
         """Apply `change` to a copy of the Raft log's record of the selected source, store the
         result, and return it.
 
         If another record is stored first, `change` is applied again. Raises the same errors as
-        `choose`.
+        `store_source_choice`.
         """
         for tries_left in reversed(range(_CHOICE_UPDATE_ATTEMPTS)):
             present = self._relay.state.choice
@@ -234,22 +255,26 @@ class SourceRecords:
             change(wanted)
             try:
                 if wanted != present:
-                    await self.choose(copy_with_next_number(wanted))
+                    await self.store_source_choice(copy_with_next_revision(wanted))
                 break
             except ChoiceChangedError:
                 if not tries_left:
                     raise
         return wanted
 
-    async def follow(self, known: StoredState, report: ServerReport, decision: Decision) -> None:
+    async def record_server_as_source(
+        self, known: RelaySourceState, report: ServerReport, decision: SourceDecision
+    ) -> None:
         """Record the reported server as the source, after a decision to replicate from it. Raises
-        the same errors as `choose`.
+        the same errors as `store_source_choice`.
         """
         choice = derive_source_choice(known, report, decision)
-        if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):
-            await self.choose(choice)
+        if choice is not known.choice or (
+            self.can_record_source_choice and self._relay.state.choice is None
+        ):
+            await self.store_source_choice(choice)
 
-    def session_began(self) -> None:
+    def mark_source_choice_used(self) -> None:
         """Note that replication from the selected source has started, so that it no longer counts
         as newly selected.
 
@@ -275,12 +300,12 @@ class SourceRecords:
         logged = self._relay.state.differing.records()
         return self._differing | {record.source_uuid: record for record in logged}
 
-    async def remember(self, differs: HistoryDiffers) -> None:
+    async def record_divergence(self, differs: HistoryDiffers) -> None:
         """Record in the Raft log that a server's transactions have diverged from the relay's. The
         record is needed because the server may later purge the binlog files that prove the
         divergence.
         """
-        if self._relay.state.differing.against(differs.source_uuid) is not None:
+        if self._relay.state.differing.get_divergence(differs.source_uuid) is not None:
             return
         if self.lowest_version() < version_needed(Command(history_differs=differs)):
             self._differing[differs.source_uuid] = differs
@@ -292,7 +317,7 @@ class SourceRecords:
         it.
         """
         self._differing.pop(source_uuid.lower(), None)
-        if self._relay.state.differing.against(source_uuid) is not None:
+        if self._relay.state.differing.get_divergence(source_uuid) is not None:
             await self._propose(HistoryDiffers(source_uuid=source_uuid.lower(), settled=True))
 
     async def _propose(self, differs: HistoryDiffers) -> None:

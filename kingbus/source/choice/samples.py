@@ -24,12 +24,21 @@ from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION, HEADER_BYTES
 from kingbus.binlog.mariadb import decode_gtid_list
-from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_mariadb_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    MARIADB,
+    MariadbGtidPosition,
+    is_mariadb_key,
+    split_domain_server_key,
+)
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, DumpFlag
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row, decode_cached_gtid_set
+from kingbus.relay.served_rows import (
+    IndexedBatchMetadata,
+    PurgedWhileReadingError,
+    decode_cached_gtid_set,
+)
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
@@ -37,8 +46,8 @@ from kingbus.servers.wire.commands import by_position, dump_by_gtid_set_command
 from kingbus.source.choice.content import (
     COMPARED_BYTES_MAX,
     GTID_EVENTS,
-    SampleReader,
     TransactionSample,
+    TransactionSampleBuilder,
 )
 from kingbus.source.choice.flavors.mariadb import binlog_gtid_position
 
@@ -74,20 +83,20 @@ async def find_last_stored_transaction(
     for file in reversed(log.state.files):
         position = file.end_position
         while (row := await log.find_row(file, position)) is not None:
-            if row.row.first_transaction < row.row.packets and row.row.gtids:
+            if row.batch_row.first_transaction < row.batch_row.packets and row.batch_row.gtids:
                 batch = await _read_batch_unless_purged(log, row)
                 if batch is None:
                     return None
                 starts = batch.transaction_packets
-                for packet in reversed(starts[starts < row.row.packets][-left:].tolist()):
+                for packet in reversed(starts[starts < row.batch_row.packets][-left:].tolist()):
                     sample, left = _read_transaction_at_packet(batch, packet, row, file), left - 1
                     if counts(sample):
                         return sample, file
                 if not left:
                     return None
-            if row.row.start_position <= max(file.start_position, file.cut_position):
+            if row.batch_row.start_position <= max(file.start_position, file.cut_position):
                 break
-            position = row.row.start_position - 1
+            position = row.batch_row.start_position - 1
     return None
 
 
@@ -109,9 +118,9 @@ async def find_stored_transaction(
     after = file.first_index - 1
     while rows := await log.read_rows(after, INDEX_ROWS_PER_READ, join_after=after):
         for row in rows:
-            if row.row.file != file.ordinal:
+            if row.batch_row.file != file.ordinal:
                 return None
-            if decode_cached_gtid_set(row.row.gtids).contains_gtid(uuid, tag, number):
+            if decode_cached_gtid_set(row.batch_row.gtids).contains_gtid(uuid, tag, number):
                 sample = await _read_transaction_in_batch(log, row, file, (uuid, tag, number))
                 return None if sample is None else (sample, file)
         after = rows[-1].index
@@ -119,13 +128,13 @@ async def find_stored_transaction(
 
 
 async def _read_transaction_in_batch(
-    log: ChannelLog, row: Row, file: FileRow, gtid: tuple[bytes, str, int]
+    log: ChannelLog, row: IndexedBatchMetadata, file: FileRow, gtid: tuple[bytes, str, int]
 ) -> TransactionSample | None:
     batch = await _read_batch_unless_purged(log, row)
     if batch is None:
         return None
     before = 0
-    for run in batch.meta.gtid_runs:
+    for run in batch.batch_metadata.gtid_runs:
         if (run.uuid, run.tag) == gtid[:2] and run.first <= gtid[2] <= run.last:
             packet = int(batch.transaction_packets[before + gtid[2] - run.first])
             return _read_transaction_at_packet(batch, packet, row, file)
@@ -133,7 +142,9 @@ async def _read_transaction_in_batch(
     return None
 
 
-async def _read_batch_unless_purged(log: ChannelLog, row: Row) -> ServedBatch | None:
+async def _read_batch_unless_purged(
+    log: ChannelLog, row: IndexedBatchMetadata
+) -> ServedBatch | None:
     try:
         return await log.read_batch(row)
     except PurgedWhileReadingError:
@@ -141,17 +152,17 @@ async def _read_batch_unless_purged(log: ChannelLog, row: Row) -> ServedBatch | 
 
 
 def _read_transaction_at_packet(
-    batch: ServedBatch, first: int, row: Row, file: FileRow
+    batch: ServedBatch, first: int, row: IndexedBatchMetadata, file: FileRow
 ) -> TransactionSample:
     """Read the transaction that begins at packet number `first` of a stored block of binlog events,
     as far as that block contains it.
     """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    reader = SampleReader(
+    reader = TransactionSampleBuilder(
         _without_checksum(batch.event(first), crc_bytes), server_version=file.start.server_version
     )
-    for packet in range(first + 1, row.row.packets):
-        if batch.event_continues_after(packet) or not reader.take(
+    for packet in range(first + 1, row.batch_row.packets):
+        if batch.event_continues_after(packet) or not reader.add_event(
             _without_checksum(batch.event(packet), crc_bytes)
         ):
             break
@@ -172,7 +183,7 @@ class FetchedTransaction:
 
     sample: TransactionSample | None = None
     """The requested transaction, or None if the server did not send it."""
-    before: GtidSet = field(default_factory=GtidSet)
+    preceding_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs that precede the requested transaction in the server's binary log. For MySQL these
     are limited to the GTIDs that were also requested. For MariaDB they are the last GTID of each
     server id.
@@ -204,7 +215,7 @@ def dump_request_for(
 
 def _mariadb_position_before_gtid(
     uuid: bytes, number: int, info: SourceInfo, executed: GtidSet
-) -> Position:
+) -> MariadbGtidPosition:
     """Return the MariaDB position of a replica that has everything except one domain's transactions
     from the given GTID on.
     """
@@ -213,14 +224,14 @@ def _mariadb_position_before_gtid(
     last.pop(domain, None)
     # If two server ids have used the same number, the other server's transaction may come later in
     # the log, so prefer this server id.
-    found = [(*Position.of(info.gtid_purged).last.get(domain, (0, 0)), True)]
+    found = [(*MariadbGtidPosition.from_gtid_set(info.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
         if is_mariadb_key(key) and split_domain_server_key(key)[0] == domain and first < number:
             found.append((split_domain_server_key(key)[1], min(end, number - 1), key == uuid))
     before = max(found, key=lambda each: each[1:])[:2]
     if before[1]:
         last[domain] = before
-    return Position(last)
+    return MariadbGtidPosition(last)
 
 
 async def read_fetched_transaction(
@@ -234,7 +245,7 @@ async def read_fetched_transaction(
     """
     packets = _PacketReader(connection, expected)
     crc_bytes, version = 0, ""
-    reader: SampleReader | None = None
+    reader: TransactionSampleBuilder | None = None
     while (payload := await packets.next())[:1] == b"\0":
         if len(payload) <= HEADER_BYTES:
             raise MalformedEventError(
@@ -245,19 +256,19 @@ async def read_fetched_transaction(
             described = FormatDescription.decode(event)
             crc_bytes, version = described.crc_bytes, described.server_version
         elif reader is not None:
-            if event[4] in GTID_EVENTS or not reader.take(_without_checksum(event, crc_bytes)):
+            if event[4] in GTID_EVENTS or not reader.add_event(_without_checksum(event, crc_bytes)):
                 break
         elif event[4] == EventType.GTID_LIST:
-            shown.before.update(decode_gtid_list(event, crc_bytes=crc_bytes))
+            shown.preceding_gtids.update(decode_gtid_list(event, crc_bytes=crc_bytes))
         elif event[4] in GTID_EVENTS:
             found = TransactionSample(event=_without_checksum(event, crc_bytes))
             if found.gtid == expected.gtid:
-                reader = SampleReader(found.event, server_version=version)
+                reader = TransactionSampleBuilder(found.event, server_version=version)
             elif found.gtid[:2] == expected.gtid[:2] and found.gtid[2] > expected.gtid[2]:
                 shown.refusal = f"it sent {found} instead"
                 return
             else:
-                shown.before.add(*found.gtid, found.gtid[2])
+                shown.preceding_gtids.add(*found.gtid, found.gtid[2])
     if payload[:1] == b"\xff":
         shown.refusal = _parse_dump_error(payload, connection.address, expected)
     elif reader is None:

@@ -22,8 +22,8 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo, SourcePoll
 from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
-from kingbus.source.choice.inquiry import ExaminationResult
-from kingbus.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginCheck
+from kingbus.source.choice.inquiry import ServerExamination
+from kingbus.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginRetryState
 from kingbus.source.monitor.stalls import POLL_HISTORY_LENGTH
 
 _log = log.get_logger("receiver")
@@ -38,17 +38,21 @@ storing a new password triggers no event.
 class OwnCommitTracker:
     """Tracks the transactions that a server has written itself, over successive polls."""
 
-    first: GtidSet
-    latest: GtidSet
-    seen_at: float
-    settled: GtidSet = field(default_factory=GtidSet)
+    gtids_at_first_poll: GtidSet
+    gtids_at_latest_sample: GtidSet
+    latest_sample_time: float
+    gtids_due_at_relay: GtidSet = field(default_factory=GtidSet)
     """The transactions that the server has committed since it was first polled, and long enough ago
     that replication should have delivered them to the relay.
     """
 
-    def note(self, own: GtidSet, *, now: float, delay: float) -> None:
-        if now - self.seen_at >= delay:
-            self.settled, self.latest, self.seen_at = self.latest.subtract(self.first), own, now
+    def record_own_gtids(self, own: GtidSet, *, now: float, delay: float) -> None:
+        if now - self.latest_sample_time >= delay:
+            self.gtids_due_at_relay, self.gtids_at_latest_sample, self.latest_sample_time = (
+                self.gtids_at_latest_sample.subtract(self.gtids_at_first_poll),
+                own,
+                now,
+            )
 
 
 class AddressMonitor:
@@ -71,7 +75,7 @@ class AddressMonitor:
         self._stored = stored
         self._changed = changed
         self._refused_seconds = refused_seconds
-        self._login: tuple[SourceConfig | None, LoginCheck] | None = None
+        self._login: tuple[SourceConfig | None, LoginRetryState] | None = None
         """The retry state of logins at this address, paired with the source configuration that they
         used. A new configuration, which may have a new password, resets the state.
         """
@@ -79,9 +83,9 @@ class AddressMonitor:
         """The UUID of the server at this address, and the tracker of the transactions that it has
         written.
         """
-        self.source: ExaminationResult | None = None
+        self.source: ServerExamination | None = None
         """The result of the last poll that reached the chosen source."""
-        self.other: ExaminationResult | None = None
+        self.other: ServerExamination | None = None
         """The result of the last poll, if it reached a server other than the chosen source."""
         self.has_replicated = False
         """Whether any poll has found this server, the relay's source, replicating from another
@@ -107,7 +111,7 @@ class AddressMonitor:
     # The following methods track refused logins at this address, and open connections.
 
     @property
-    def login(self) -> LoginCheck:
+    def login_retry_state(self) -> LoginRetryState:
         """The state of logins with the stored password. Storing a new password resets this
         state.
         """
@@ -117,7 +121,9 @@ class AddressMonitor:
             privilege_at = trio.current_time() + (
                 0 if was_refused else PRIVILEGE_CHECK_PAUSE_SECONDS
             )
-            check = LoginCheck(retry_seconds=self._refused_seconds, privilege_at=privilege_at)
+            check = LoginRetryState(
+                retry_seconds=self._refused_seconds, next_privilege_check_time=privilege_at
+            )
             self._login = stored, check
         return self._login[1]
 
@@ -126,7 +132,7 @@ class AddressMonitor:
         self._login = None
 
     def record_login_result(
-        self, check: LoginCheck, seen: ExaminationResult, *, with_privilege: bool
+        self, check: LoginRetryState, seen: ServerExamination, *, with_privilege: bool
     ) -> None:
         """Record whether the server accepted the login of the poll `seen`.
 
@@ -137,18 +143,18 @@ class AddressMonitor:
         if isinstance(failure, SourceRefusedError):
             self._record_login_refusal(check, failure)
         elif failure is None:
-            check.accepted(trio.current_time(), with_privilege=with_privilege)
+            check.record_successful_login(trio.current_time(), with_privilege=with_privilege)
 
-    def _record_login_refusal(self, check: LoginCheck, error: SourceRefusedError) -> None:
+    def _record_login_refusal(self, check: LoginRetryState, error: SourceRefusedError) -> None:
         if check.refusal is None:
             _log.warning(
                 "a database server refuses the relay's new logins",
                 address=self.address,
                 reason=str(error),
             )
-        check.refused(error, trio.current_time())
+        check.record_refused_login(error, trio.current_time())
 
-    async def connection(
+    async def connect_with_retries(
         self, connect: Callable[[], Awaitable[SourceConnection]], *, retry_seconds: float
     ) -> SourceConnection:
         """Open a long-lived connection, retrying until it succeeds. An unreachable server is tried
@@ -159,9 +165,9 @@ class AddressMonitor:
         """
         backoff = Backoff(min(LOGIN_RETRY_POLL_SECONDS, retry_seconds), retry_seconds)
         while True:
-            while self.login.was_last_login_refused:  # noqa: ASYNC110 - it has no event
+            while self.login_retry_state.was_last_login_refused:  # noqa: ASYNC110 - it has no event
                 await trio.sleep(LOGIN_RETRY_POLL_SECONDS)
-            check = self.login
+            check = self.login_retry_state
             try:
                 return await connect()
             except KingbusError as error:
@@ -170,12 +176,12 @@ class AddressMonitor:
                     self._record_login_refusal(check, error)
                 is_passing = isinstance(error, SourceUnreachableError)
             if not check.was_last_login_refused:
-                await trio.sleep(backoff.next() if is_passing else self._refused_seconds)
+                await trio.sleep(backoff.next_delay() if is_passing else self._refused_seconds)
 
     # The following methods record the results of the periodic polls, each of which uses a new
     # login.
 
-    def record_source_poll(self, seen: ExaminationResult) -> None:
+    def record_source_poll(self, seen: ServerExamination) -> None:
         """Store the result of a poll in which the relay's current source answered at this address,
         or in which no server answered at the source's address.
         """
@@ -187,16 +193,21 @@ class AddressMonitor:
         """Record the server's own transactions, which need `delay` seconds to reach the relay."""
         own, now = filter_gtids_of_server(info, info.gtid_executed), trio.current_time()
         if self._commits is None or self._commits[0] != info.server_uuid:
-            self._commits = info.server_uuid, OwnCommitTracker(first=own, latest=own, seen_at=now)
+            self._commits = (
+                info.server_uuid,
+                OwnCommitTracker(
+                    gtids_at_first_poll=own, gtids_at_latest_sample=own, latest_sample_time=now
+                ),
+            )
         else:
-            self._commits[1].note(own, now=now, delay=delay)
+            self._commits[1].record_own_gtids(own, now=now, delay=delay)
 
     @property
-    def has_committed(self) -> GtidSet:
+    def gtids_written_while_watched(self) -> GtidSet:
         """The transactions that the server itself has committed since it was first polled. Those of
         the last few seconds are excluded, because they may still be on their way to the relay.
         """
-        return GtidSet() if self._commits is None else self._commits[1].settled
+        return GtidSet() if self._commits is None else self._commits[1].gtids_due_at_relay
 
     def discard_poll_results(self) -> None:
         """Discard the results of earlier polls of this address. They become invalid when the relay
@@ -208,7 +219,7 @@ class AddressMonitor:
     # The following methods track the source's read-only and semi-sync state while the relay
     # replicates from this address.
 
-    def session_began(self, info: SourceInfo) -> None:
+    def reset_for_new_session(self, info: SourceInfo) -> None:
         """When the relay starts to replicate from this address, clear the previous polls and take
         the read-only state from `info`, until the first new poll arrives.
         """

@@ -20,8 +20,8 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import PRIMARY, SECONDARY, ReplicationGroup
 from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.candidates import CHECK_SECONDS_MAX
-from kingbus.source.choice.decision import Context
-from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.decision import SourceDecisionContext
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceRecords
 
 GROUP_ROLE_VARIABLE_NAME: Final = "replication_group_choice"
@@ -85,7 +85,7 @@ def build_group_role_variable(
     that was queried, the role is primary.
     """
     role, _, named = known.get(GROUP_ROLE_VARIABLE_NAME, "").partition(" ")
-    if group is None or group.is_left:
+    if group is None or group.is_stopped_and_read_only:
         return {GROUP_ROLE_VARIABLE_NAME: known[GROUP_ROLE_VARIABLE_NAME]} if named == first else {}
     if not group.members:
         return {}
@@ -117,7 +117,9 @@ class GroupRoleFollower:
     role, primary or secondary, when the current member lacks that role.
     """
 
-    def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, inquiry: SourceExaminer, records: SourceRecords
+    ) -> None:
         self._relay = relay
         self._inquiry = inquiry
         self._records = records
@@ -132,7 +134,7 @@ class GroupRoleFollower:
         (primary or secondary), or "" if there is no such problem.
         """
 
-    def forget(self) -> None:
+    def reset_retry_state(self) -> None:
         """Reset the delay between attempts to switch to another replication group member, and clear
         the reported problem. This is done when the source configuration changes or no switch is
         needed.
@@ -149,7 +151,7 @@ class GroupRoleFollower:
         role = group_role_to_follow(config, self._relay.state.source)
         members = list_members_with_role(group, role, config)
         if not members:
-            self.forget()
+            self.reset_retry_state()
             return
         if trio.current_time() < self._tries_at:
             if self._has_changed and not self.problem:
@@ -163,7 +165,7 @@ class GroupRoleFollower:
                 reason = await self._switch_to_group_member(config, address, role)
                 if not reason:
                     self.problem = ""
-                    self._has_changed, self._pause = True, self._backoff.next()
+                    self._has_changed, self._pause = True, self._backoff.next_delay()
                     raise SwitchGroupMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
         finally:
@@ -179,15 +181,22 @@ class GroupRoleFollower:
         """
         # Trust this address with the password, because the source has just named it as a group
         # member, although the Raft log may not list it yet.
-        login, examined = Login(config=config, address=address, is_trusted=True), None
+        login, examined = (
+            SourceLoginParameters(config=config, address=address, is_trusted=True),
+            None,
+        )
         with trio.move_on_after(CHECK_SECONDS_MAX):
-            examined = await self._inquiry.examine(login, lambda: Context(is_better_member=True))
+            examined = await self._inquiry.examine(
+                login, lambda: SourceDecisionContext(has_preferred_group_role=True)
+            )
         if examined is None:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
         info, decision = examined.report.info, examined.decision
-        if info is None or not decision.pulls:
+        if info is None or not decision.allows_replication:
             return decision.format_text_with_address(address)
         if info.group is None or info.group.role != role:
             return f"{address} does not report that it is a {role} of the group"
-        await self._records.follow(examined.known, examined.report, decision)
+        await self._records.record_server_as_source(
+            examined.relay_source_state, examined.report, decision
+        )
         return ""

@@ -21,20 +21,20 @@ class UnacknowledgedCommits:
     """A rise in the source's count of commits that were confirmed without a semi-sync
     acknowledgement.
 
-    `total` is the server's counter. `commits` is the rise, or None if the counter had not been read
-    before.
+    `total_commit_count` is the server's counter. `new_commit_count` is the rise, or None if the
+    counter had not been read before.
     """
 
     address: str
-    total: int
-    commits: int | None
+    total_commit_count: int
+    new_commit_count: int | None
 
     def __str__(self) -> str:
-        count = self.commits or self.total
+        count = self.new_commit_count or self.total_commit_count
         what = f"{count} commit{'' if count == 1 else 's'} without a semi-sync acknowledgement"
-        if self.commits is None:
+        if self.new_commit_count is None:
             return f"source {self.address} has confirmed {what} since it started"
-        return f"{self.address} confirmed {what} ({self.total} since it started)"
+        return f"{self.address} confirmed {what} ({self.total_commit_count} since it started)"
 
 
 class AsyncCommitTracker:
@@ -49,7 +49,7 @@ class AsyncCommitTracker:
         self._polled = self._reported = 0
         self._steady_at = 0.0
 
-    def note(
+    def record_counter_reading(
         self, address: str, uuid: str, counter: int, now: float
     ) -> UnacknowledgedCommits | None:
         """Record the current value of the source's `Rpl_semi_sync_source_no_tx`, the number of
@@ -71,7 +71,7 @@ class AsyncCommitTracker:
         if not rise:
             return None
         self.last = UnacknowledgedCommits(
-            address=address, total=counter, commits=rise if is_known else None
+            address=address, total_commit_count=counter, new_commit_count=rise if is_known else None
         )
         return self.last
 
@@ -85,15 +85,17 @@ def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Prob
     """
     states = [pulse.semi_sync for pulse in pulses[-2:] if pulse.semi_sync and not pulse.read_only]
     if len(states) < 2 or any(
-        not each.is_enabled or each.holds_commits or each.clients >= each.needed for each in states
+        not each.is_enabled or each.holds_commits or each.clients >= each.required_ack_count
+        for each in states
     ):
         return None
     last = states[-1]
-    is_relay_enough = last.clients + 1 >= last.needed
+    is_relay_enough = last.clients + 1 >= last.required_ack_count
     return Problem(
         code="semi-sync-timed-out",
         subject=address,
-        text=f"confirmed commits are not safe: the source has {last.clients} of the {last.needed} "
+        text="confirmed commits are not safe: the source has "
+        f"{last.clients} of the {last.required_ack_count} "
         "semi-sync replica(s) that it needs, and the relay does not acknowledge",
         cause="the source's semi-sync replicas are down, or now replicate from the relay",
         action=ENABLE_SEMI_SYNC_COMMAND

@@ -23,18 +23,18 @@ the right password too.
 
 
 @dataclass(slots=True, kw_only=True)
-class LoginCheck:
+class LoginRetryState:
     """Decides when to retry one stored password at one server.
 
     Refusals that are not about the password are retried after `retry_seconds`.
     """
 
     retry_seconds: float
-    privilege_at: float
+    next_privilege_check_time: float
     """The time at which the replication privilege is checked next."""
     refusal: SourceRefusedError | None = None
     retry_at: float = float("-inf")
-    denials: int = 0
+    wrong_password_count: int = 0
     """The number of times that the server has rejected the password since the last successful
     login.
     """
@@ -51,19 +51,19 @@ class LoginCheck:
         """Whether the last login was refused. A user without the privilege can still log in."""
         return self.refusal is not None and not isinstance(self.refusal, SourcePrivilegeError)
 
-    def accepted(self, now: float, *, with_privilege: bool) -> None:
+    def record_successful_login(self, now: float, *, with_privilege: bool) -> None:
         """Record a successful login, which clears any earlier refusal."""
-        self.refusal, self.denials, self.retry_at = None, 0, float("-inf")
+        self.refusal, self.wrong_password_count, self.retry_at = None, 0, float("-inf")
         if with_privilege:
-            self.privilege_at = now + PRIVILEGE_CHECK_PAUSE_SECONDS
+            self.next_privilege_check_time = now + PRIVILEGE_CHECK_PAUSE_SECONDS
 
-    def refused(self, error: SourceRefusedError, now: float) -> None:
+    def record_refused_login(self, error: SourceRefusedError, now: float) -> None:
         """Record a refused login, and set the time of the next attempt."""
         self.refusal, pause = error, self.retry_seconds
         if self.is_password_rejected:
             pauses = (pause, *WRONG_PASSWORD_BACKOFF_SECONDS)
-            pause = pauses[min(self.denials, len(pauses) - 1)]
-            self.denials += 1
+            pause = pauses[min(self.wrong_password_count, len(pauses) - 1)]
+            self.wrong_password_count += 1
         self.retry_at = now + pause
 
     def problem(self, address: str) -> Problem | None:

@@ -22,19 +22,19 @@ from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidate_source_addresses, known_group_members
 from kingbus.servers.server_info import SourceInfo, replica_keyword
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
-    Context,
-    Decision,
-    Health,
     OldSourceReport,
+    SourceDecision,
+    SourceDecisionContext,
+    SourceHealth,
     awaits_promotion,
     looks_like_primary,
     wants_replica_as_source,
 )
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.flavors.server_sets import filter_gtids_of_server
-from kingbus.source.choice.inquiry import ExaminationResult, Inquiry, Login
+from kingbus.source.choice.inquiry import ServerExamination, SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.state.choice import REASON_FAILOVER
@@ -55,11 +55,11 @@ class PollIntervals:
 
     source: float = 10.0
     """The pause between polls of the source's address while it is healthy."""
-    others: float = 3.0
-    troubled: float = 0.5
+    other_servers_seconds: float = 3.0
+    unhealthy_source_seconds: float = 0.5
     refused: float = 60.0
     """The pause after a refused login, since many of them may lock the account."""
-    doubt: float = 3.0
+    doubtful_after_seconds: float = 3.0
     """The seconds without data from the source after which its health counts as doubtful.
     Replication also counts as stalled if nothing arrives for this long while another server has
     more transactions.
@@ -72,15 +72,15 @@ class SessionState:
     """The state of the receiver's connection to the chosen source."""
 
     is_running: bool = False
-    is_quiet: bool = False
+    has_recent_idle_heartbeat: bool = False
     """Whether the source has just signalled, by a heartbeat, that it has nothing more to send."""
     silent_seconds: float = 0.0
     failures: int = 0
     """The number of consecutive connection attempts that did not lead to a replication session."""
-    unanswered: int = 0
+    unanswered_attempts: int = 0
     """How many of the most recent connection attempts in a row got no answer."""
     read_only: bool = False
-    is_rejecting: bool = False
+    is_server_rejected: bool = False
     """Whether a server answers at the source's address, but the relay refuses to replicate from it,
     for example because its transactions have diverged.
     """
@@ -90,7 +90,7 @@ class SessionState:
     """Whether the source refuses this node's login or replication privilege."""
 
 
-class Monitor:
+class SourceMonitor:
     """Polls the source and the other known database servers of one replication channel, to detect
     failures and promotions. The leader runs `run` while replication is started.
     """
@@ -99,7 +99,7 @@ class Monitor:
         self,
         *,
         relay: ChannelLog,
-        inquiry: Inquiry,
+        inquiry: SourceExaminer,
         records: SourceRecords,
         link: Callable[[], SessionState],
         is_full: Callable[[], bool],
@@ -122,7 +122,7 @@ class Monitor:
         self._config: SourceConfig | None = None
         self._monitors: dict[str, AddressMonitor] = {}
 
-    def at(self, address: str) -> AddressMonitor:
+    def get_address_monitor(self, address: str) -> AddressMonitor:
         """Return the `AddressMonitor` that holds the login and poll results for one database
         server's address, creating it on first use.
         """
@@ -136,9 +136,9 @@ class Monitor:
         return self._monitors[address]
 
     def _current_source_monitor(self, config: SourceConfig) -> AddressMonitor:
-        return self.at(self._records.choice(config).address)
+        return self.get_address_monitor(self._records.choice(config).address)
 
-    def _polls_of_other_servers(self) -> list[ExaminationResult]:
+    def _polls_of_other_servers(self) -> list[ServerExamination]:
         """Return the latest poll of each address that did not lead to the chosen source."""
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
@@ -148,7 +148,7 @@ class Monitor:
         """
         self._woken.notify()
 
-    def forget(self) -> None:
+    def discard_all_poll_results(self) -> None:
         """Discard the poll results of all database servers, and poll them again at once. The
         results become invalid when the relay switches to another source.
         """
@@ -156,7 +156,7 @@ class Monitor:
             monitor.discard_poll_results()
         self.wake()
 
-    def logged_in(self) -> None:
+    def clear_login_refusals(self) -> None:
         """Discard earlier login refusals, which are out of date once a session has begun."""
         for monitor in self._monitors.values():
             monitor.clear_login_refusal()
@@ -164,20 +164,25 @@ class Monitor:
     # The following methods derive the source's health and the reported problems from the latest
     # polls.
 
-    def health(self, config: SourceConfig) -> Health:
+    def health(self, config: SourceConfig) -> SourceHealth:
         """Return the health of the chosen source: working, doubtful, demoted or lost."""
         link, choice = self._link(), self._records.choice(config)
-        if link.unanswered >= UNANSWERED_ATTEMPTS_MAX or link.silent_seconds >= self._pace.lost:
+        if (
+            link.unanswered_attempts >= UNANSWERED_ATTEMPTS_MAX
+            or link.silent_seconds >= self._pace.lost
+        ):
             return "lost"
-        seen = self.at(choice.address).source
+        seen = self.get_address_monitor(choice.address).source
         info = seen.report.info if seen is not None else None
         is_member = bool(known_group_members(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
-        is_loop = seen is not None and seen.decision.code == Code.LOOP
+        is_loop = seen is not None and seen.decision.code == SourceDecisionCode.LOOP
         if is_loop or (has_led and info is not None and info.replication == "running"):
             return "demoted"
-        is_failing = not link.is_running and seen is not None and not seen.decision.pulls
-        if link.failures or is_failing or link.silent_seconds >= self._pace.doubt:
+        is_failing = (
+            not link.is_running and seen is not None and not seen.decision.allows_replication
+        )
+        if link.failures or is_failing or link.silent_seconds >= self._pace.doubtful_after_seconds:
             return "doubtful"
         should_lead = not is_member and (has_led or choice.reason == REASON_FAILOVER)
         return "doubtful" if link.read_only and should_lead else "working"
@@ -202,19 +207,21 @@ class Monitor:
         if get_unfinished_promotion(self._records.choice(config)) is None:
             yield from self._demotion_problems(config)
         chosen = self._current_source_monitor(config)
-        if self._link().is_running and (refusal := chosen.login.problem(chosen.address)):
+        if self._link().is_running and (
+            refusal := chosen.login_retry_state.problem(chosen.address)
+        ):
             yield refusal
 
     def _demotion_problems(self, config: SourceConfig) -> Iterator[Problem]:
         link, choice = self._link(), self._records.choice(config)
-        chosen = self.at(choice.address)
+        chosen = self.get_address_monitor(choice.address)
         seen = chosen.source
         if not link.is_running or known_group_members(config, self._relay.state.source):
             return
         info = seen.report.info if seen is not None else None
-        is_attached = seen is not None and seen.report.is_attached
+        is_attached = seen is not None and seen.report.replicates_from_relay
         is_fed = info is not None and info.replication == "running" and not is_attached
-        is_loop = seen is not None and seen.decision.code == Code.LOOP
+        is_loop = seen is not None and seen.decision.code == SourceDecisionCode.LOOP
         promote = f"kingbus source failover --to {quote_shell_word(choice.address)} --promote USER"
         if awaits_promotion(choice) and link.read_only and not is_fed:
             yield Problem(
@@ -243,7 +250,7 @@ class Monitor:
                 action = f"If only a restart has made it read-only, {wait}. {action}"
             yield Problem(
                 code="demoted",
-                is_mild=is_fed and not config.semi_sync,
+                is_only_warning=is_fed and not config.semi_sync,
                 subject=choice.address,
                 text=f"the source {choice.address} is {now} now",
                 action=action,
@@ -266,10 +273,10 @@ class Monitor:
                 "`kingbus source candidates`",
             )
 
-    def reasons(self) -> Iterator[str]:
+    def list_server_rejection_reasons(self) -> Iterator[str]:
         """Yield, for each other server that answers, why the relay does not pull from it."""
         for seen in self._polls_of_other_servers():
-            if not seen.decision.pulls and seen.report.info is not None:
+            if not seen.decision.allows_replication and seen.report.info is not None:
                 yield seen.decision.format_text_with_address(seen.report.address)
 
     # The following methods poll each database server in a task of its own.
@@ -289,10 +296,10 @@ class Monitor:
                             nursery.start_soon(
                                 self._poll_address_repeatedly, config, address, watched
                             )
-                    await self._sleep_until_woken(self._pace.others)
+                    await self._sleep_until_woken(self._pace.other_servers_seconds)
         finally:
             self._config = None
-            self.forget()
+            self.discard_all_poll_results()
 
     def _list_addresses_to_poll(self, config: SourceConfig) -> list[str]:
         chosen = self._records.choice(config).address
@@ -309,39 +316,47 @@ class Monitor:
     ) -> None:
         pace = self._pace
         # Wait before the first poll, so that the replication session connects first.
-        await self._sleep_until_woken(pace.troubled)
+        await self._sleep_until_woken(pace.unhealthy_source_seconds)
         while address in self._list_addresses_to_poll(config):
             choice = self._records.choice(config)
-            if self._is_due(config, choice, address):
+            if self._is_poll_due(config, choice, address):
                 # Skip this poll if the node has lost leadership or another source was chosen
                 # meanwhile.
                 with contextlib.suppress(KingbusError):
                     is_refused = (
                         await self._poll_server(config, choice, address)
-                    ).code == Code.REFUSED
+                    ).code == SourceDecisionCode.REFUSED
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
-            if self.health(config) != "working" or self.at(address).ahead_since is not None:
-                await trio.sleep(pace.troubled)
+            if (
+                self.health(config) != "working"
+                or self.get_address_monitor(address).ahead_since is not None
+            ):
+                await trio.sleep(pace.unhealthy_source_seconds)
             else:
                 is_awaited = (
                     address != choice.address or self._current_source_monitor(config).source is None
                 )
-                await self._sleep_until_woken(pace.others if is_awaited else pace.source)
+                await self._sleep_until_woken(
+                    pace.other_servers_seconds if is_awaited else pace.source
+                )
         watched.discard(address)
         self._monitors.pop(address, None)
 
-    def _is_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
+    def _is_poll_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
         is_working = self.health(config) == "working"
         if self._is_full():
             return False
-        chosen, monitor = self.at(choice.address), self.at(address)
-        is_early = trio.current_time() < monitor.login.retry_at
+        chosen, monitor = (
+            self.get_address_monitor(choice.address),
+            self.get_address_monitor(address),
+        )
+        is_early = trio.current_time() < monitor.login_retry_state.retry_at
         if monitor is chosen:
             # Do not poll the source while the receiver connects: the receiver sees the result
             # itself, and the user may be limited to one connection.
             return self._link().is_running and not is_early
-        if is_working and chosen.login.is_password_rejected and is_early:
+        if is_working and chosen.login_retry_state.is_password_rejected and is_early:
             # The source has just rejected the stored password. Do not poll this other server, which
             # would reject the same password and might lock the account.
             return False
@@ -355,12 +370,14 @@ class Monitor:
 
     async def _poll_server(
         self, config: SourceConfig, choice: SourceChoice, address: str
-    ) -> Decision:
-        monitor = self.at(address)
-        check = monitor.login
-        registers = address == choice.address and trio.current_time() >= check.privilege_at
+    ) -> SourceDecision:
+        monitor = self.get_address_monitor(address)
+        check = monitor.login_retry_state
+        registers = (
+            address == choice.address and trio.current_time() >= check.next_privilege_check_time
+        )
         seen = await self._inquiry.examine(
-            Login(config=config, address=address),
+            SourceLoginParameters(config=config, address=address),
             lambda: self._build_decision_context(config, monitor),
             waits=False,
             registers=registers,
@@ -375,15 +392,17 @@ class Monitor:
         else:
             self._record_other_server_poll(monitor, seen)
         if decision.differs is not None and (is_other or address != choice.address):
-            await self._records.remember(decision.differs)
-        if decision.pulls:
-            await self._records.follow(seen.known, seen.report, decision)
+            await self._records.record_divergence(decision.differs)
+        if decision.allows_replication:
+            await self._records.record_server_as_source(
+                seen.relay_source_state, seen.report, decision
+            )
         if decision.action == "change":
             _log.warning("changing the source", source=address, because=decision.code.value)
             self._changed()
         return decision
 
-    def _record_other_server_poll(self, monitor: AddressMonitor, seen: ExaminationResult) -> None:
+    def _record_other_server_poll(self, monitor: AddressMonitor, seen: ServerExamination) -> None:
         """Record a poll of a server other than the chosen source, and whether that server is ahead
         of the relay.
         """
@@ -392,28 +411,34 @@ class Monitor:
             _log.warning(decision.text, code=decision.code.value)
         monitor.other = seen
         if info is not None:
-            monitor.record_server_commits(info, delay=self._pace.doubt)
+            monitor.record_server_commits(info, delay=self._pace.doubtful_after_seconds)
         more = None
-        if info is not None and self._link().is_quiet:
-            known = seen.known
+        if info is not None and self._link().has_recent_idle_heartbeat:
+            known = seen.relay_source_state
             more = server_gtid_sets(info).find_gtids_missing_at_relay(
-                known.executed.union(known.before_start)
+                known.executed.union(known.gtids_before_newest_file)
             )
-            more = more.subtract(known.accepted)
+            more = more.subtract(known.accepted_errant_gtids)
             is_former = any(
                 old.server_uuid == info.server_uuid.lower() for old in known.choice.retired
             )
-            if not (is_former or looks_like_primary(info, is_attached=seen.report.is_attached)):
+            if not (
+                is_former or looks_like_primary(info, is_attached=seen.report.replicates_from_relay)
+            ):
                 # Ignore a replica's own errant transactions, which do not mean that it is ahead of
                 # the relay.
                 more = more.subtract(filter_gtids_of_server(info, more))
         has = self._relay.state.executed.count()
-        if not more or not (wants_replica_as_source(seen.known) or self._link().read_only):
+        if not more or not (
+            wants_replica_as_source(seen.relay_source_state) or self._link().read_only
+        ):
             monitor.ahead_since = None
         elif monitor.ahead_since is None or monitor.ahead_since[1] != has:
             monitor.ahead_since = trio.current_time(), has
 
-    def _build_decision_context(self, config: SourceConfig, monitor: AddressMonitor) -> Context:
+    def _build_decision_context(
+        self, config: SourceConfig, monitor: AddressMonitor
+    ) -> SourceDecisionContext:
         health, source, former = (
             self.health(config),
             self._current_source_monitor(config).source,
@@ -423,17 +448,17 @@ class Monitor:
             report = source.report
             info = report.info if self._link().is_running else None
             former = OldSourceReport(
-                address=report.address, info=info, is_attached=report.is_attached
+                address=report.address, info=info, is_attached=report.replicates_from_relay
             )
         since, had = monitor.ahead_since or (0.0, -1)
-        is_long = trio.current_time() - since >= self._pace.doubt
-        return Context(
+        is_long = trio.current_time() - since >= self._pace.doubtful_after_seconds
+        return SourceDecisionContext(
             health=health,
             # Skip the comparison of transactions while replicating, because the session checks the
             # source's history itself.
-            resumes=self._link().is_running,
+            resumes_in_last_file=self._link().is_running,
             is_stalled=is_long and had == self._relay.state.executed.count(),
-            has_committed=monitor.has_committed,
+            gtids_written_while_watched=monitor.gtids_written_while_watched,
             former=former,
         )
 
@@ -446,18 +471,23 @@ def _has_replication_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
     return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
-def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
+def _not_rejoined_problem(seen: ServerExamination) -> Problem | None:
     """Report a former source that replicates with semi-sync still on. Its applier would wait for an
     acknowledgement without showing an error.
     """
     info, address = seen.report.info, seen.report.address
-    if info is None or not (info.has_semi_sync and info.semi_sync and seen.report.is_attached):
+    if info is None or not (
+        info.has_semi_sync and info.semi_sync and seen.report.replicates_from_relay
+    ):
         return None
     if info.group_name:
         # Ignore members of a replication group, which have semi-sync on but do not wait for
         # acknowledgements.
         return None
-    if all(old.server_uuid != info.server_uuid.lower() for old in seen.known.choice.retired):
+    if all(
+        old.server_uuid != info.server_uuid.lower()
+        for old in seen.relay_source_state.choice.retired
+    ):
         return None
     return Problem(
         code="not-rejoined",
@@ -468,7 +498,7 @@ def _not_rejoined_problem(seen: ExaminationResult) -> Problem | None:
     )
 
 
-def build_divergence_problem(address: str, decision: Decision) -> Problem:
+def build_divergence_problem(address: str, decision: SourceDecision) -> Problem:
     """Build the `kingbus status` problem for a server whose transactions have diverged from the
     relay's. The suggested action lists every remedy, because each may lose data and the operator
     must choose.

@@ -13,8 +13,8 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import POSITION_MODE
 from kingbus.source.choice.decision import find_missing_gtids
-from kingbus.source.choice.history import Difference, get_divergence_kind
-from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.history import DivergenceKind, get_divergence_kind
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceRecords
 
 UnverifiedReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
@@ -35,7 +35,7 @@ class ServerProcess:
 
     identity: str
     started: int
-    is_lacking: bool = False
+    lacks_relay_gtids: bool = False
 
 
 class RestartDetector:
@@ -44,26 +44,30 @@ class RestartDetector:
     leader.
     """
 
-    def __init__(self, *, relay: ChannelLog, records: SourceRecords, inquiry: Inquiry) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, records: SourceRecords, inquiry: SourceExaminer
+    ) -> None:
         self._relay = relay
         self._records = records
         self._inquiry = inquiry
 
-    async def identify(self, login: Login, connection: SourceConnection) -> ServerProcess:
+    async def identify_server_process(
+        self, login: SourceLoginParameters, connection: SourceConnection
+    ) -> ServerProcess:
         """Read the server's identity and start time, and if the server is not verified, whether it
         lacks transactions. Raises the connection's errors.
         """
         found = ServerProcess(
-            identity=await connection.server_uuid(), started=await connection.started()
+            identity=await connection.server_uuid(), started=await connection.query_start_time()
         )
-        if self.doubt(found) is None:
+        if self.find_unverified_reason(found) is None:
             return found
-        known = self._inquiry.known(login)
+        known = self._inquiry.collect_relay_source_state(login)
         _, info = await self._inquiry.ask(login, connection)
         is_lacking = login.config.mode != POSITION_MODE and bool(find_missing_gtids(known, info))
-        return replace(found, identity=info.server_uuid.lower(), is_lacking=is_lacking)
+        return replace(found, identity=info.server_uuid.lower(), lacks_relay_gtids=is_lacking)
 
-    def doubt(self, process: ServerProcess) -> UnverifiedReason | None:
+    def find_unverified_reason(self, process: ServerProcess) -> UnverifiedReason | None:
         """Return why the server's transactions must be compared with the relay's again: it has
         restarted, or is a different server. Return None if the relay has already replicated from
         this server process, or has no binlog files yet.
@@ -80,7 +84,7 @@ class RestartDetector:
         is_known = process.started <= newest.start.created or process.started < written
         if is_known and not is_stranger:
             return None
-        if process.is_lacking or self.has_lost_transactions(process.identity):
+        if process.lacks_relay_gtids or self.has_lost_transactions(process.identity):
             return "unfit-stranger" if is_stranger else "lacking"
         return "stranger" if is_stranger else "restarted"
 
@@ -89,4 +93,4 @@ class RestartDetector:
         replaced transactions that the relay had received.
         """
         differs = self._records.differing().get(identity)
-        return differs is not None and get_divergence_kind(differs) != Difference.WITHOUT_GTIDS
+        return differs is not None and get_divergence_kind(differs) != DivergenceKind.WITHOUT_GTIDS

@@ -40,7 +40,7 @@ class CommitSafety:
     unsafe: str = ""
 
     @classmethod
-    def of(cls, choice: SourceChoice) -> "CommitSafety":
+    def from_source_choice(cls, choice: SourceChoice) -> "CommitSafety":
         return cls(is_safe=choice.is_safe, unsafe=choice.unsafe)
 
 
@@ -114,7 +114,7 @@ def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
     if choice.unsafe or blocks_commits_at_least(
         safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN
     ):
-        return CommitSafety.of(choice)
+        return CommitSafety.from_source_choice(choice)
     return CommitSafety(
         unsafe="the receiver had stopped with an error, and the source's commits did not "
         "wait for the relay"

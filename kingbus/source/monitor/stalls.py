@@ -38,7 +38,7 @@ def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> 
     """
     states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
     if len(states) < POLL_HISTORY_LENGTH or not all(
-        state.is_enabled and state.needed == 1 and state.clients for state in states
+        state.is_enabled and state.required_ack_count == 1 and state.clients for state in states
     ):
         return None
     cause = "the relay's acknowledgements do not arrive at the source"
@@ -85,17 +85,17 @@ def diagnose_waiting_commits(
         if not acknowledges:
             text = "it has semi-sync on, and the relay does not acknowledge"
             return problem(text, ENABLE_RELAY_ACKS_COMMAND)
-        if last.needed == 1:
+        if last.required_ack_count == 1:
             return problem(
                 "the relay connected before semi-sync was enabled at the source",
                 ENABLE_SEMI_SYNC_COMMAND,
             )
         return problem(
-            f"the source needs {last.needed} acknowledgements per commit, but has only "
+            f"the source needs {last.required_ack_count} acknowledgements per commit, but has only "
             f"{last.clients} semi-sync replica(s)",
             "start the source's other semi-sync replicas",
             "start the source's other semi-sync replicas, or lower "
-            f"{last.variable('wait_for_replica_count')} at the source, but not below 1",
+            f"{last.variable_name_for('wait_for_replica_count')} at the source, but not below 1",
         )
     if len(pulses) < POLL_HISTORY_LENGTH:
         return None

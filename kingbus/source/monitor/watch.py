@@ -36,7 +36,7 @@ from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import SwitchGroupMemberError, build_group_role_variable
 from kingbus.source.monitor.stalls import are_commits_stuck
-from kingbus.state.by_position import inherited_settings
+from kingbus.state.by_position import settings_for_next_connection
 from kingbus.state.command import version_needed
 
 POLL_SECONDS: Final = 1.0
@@ -78,7 +78,7 @@ class SemiSyncInstalledError(KingbusError):
     """
 
 
-class SourceWatch:
+class SourceSettingsWatcher:
     """Polls the source's settings, read-only flag and semi-sync state on a second connection while
     the relay replicates. Run `run` concurrently with the binlog dump.
     """
@@ -116,7 +116,7 @@ class SourceWatch:
         self._relay = relay
         self._session = session
         self._info = info
-        self._had = relay.state.executed.subtract(relay.state.given_up)
+        self._had = relay.state.executed.subtract(relay.state.accepted_lost_gtids)
         self._position = relay.state.mariadb_resume_position
         """The MariaDB position that the source had at the last check of its binary log. `_had`
         holds the corresponding GTID set.
@@ -153,9 +153,11 @@ class SourceWatch:
         # does not cause a useless second login at the source.
         await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
         while True:
-            connection = await self._monitor.connection(self._connect, retry_seconds=ASK_SECONDS)
+            connection = await self._monitor.connect_with_retries(
+                self._connect, retry_seconds=ASK_SECONDS
+            )
             try:
-                await self._ask(connection)
+                await self._poll_settings_forever(connection)
             except (SemiSyncInstalledError, LeftGroupError, LogResetError, SwitchGroupMemberError):
                 raise
             except KingbusError as error:
@@ -201,7 +203,7 @@ class SourceWatch:
         pulses, now = self._monitor.pulses, trio.current_time()
         is_used = self._is_semi_sync_configured() and pulses and pulses[-1].semi_sync is not None
         if is_used and now >= self._privilege_at and not are_commits_stuck(pulses[-2:]):
-            self._monitor.lockout = await connection.lockout()
+            self._monitor.lockout = await connection.find_login_lockout_problem()
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
     async def _wait_for_ack_request(self, pulse: SourcePoll) -> None:
@@ -226,7 +228,7 @@ class SourceWatch:
         self._file = files[-1].ordinal
         return files[-1].start.created >= self._info.clock
 
-    async def _ask(self, connection: SourceConnection) -> None:
+    async def _poll_settings_forever(self, connection: SourceConnection) -> None:
         """Query the source's settings periodically, and store any change. Raises an error if the
         connection is lost.
         """
@@ -273,7 +275,7 @@ class SourceWatch:
         if state.source.mode == POSITION_MODE:
             await self._check_binlog_end_position(connection)
             return
-        had, self._had = self._had, state.executed.subtract(state.given_up)
+        had, self._had = self._had, state.executed.subtract(state.accepted_lost_gtids)
         position, self._position = self._position, state.mariadb_resume_position
         self._checks_at = now + had.interval_count / GTID_INTERVALS_PER_PAUSE_SECOND
         executed, purged, owned = await connection.gtid_sets()
@@ -305,7 +307,7 @@ class SourceWatch:
         variables |= build_group_role_variable(
             known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
-        variables |= inherited_settings(known)
+        variables |= settings_for_next_connection(known)
         if dict(known.variables) == variables and known.gtid_mode == settings.gtid_mode:
             return
         command = Command(
@@ -322,7 +324,9 @@ class SourceWatch:
         _log.info("the source's settings changed", gtid_mode=settings.gtid_mode)
 
 
-async def beside(main: Callable[[], Awaitable[None]], other: Callable[[], Awaitable[None]]) -> None:
+async def run_with_background_task(
+    main: Callable[[], Awaitable[None]], other: Callable[[], Awaitable[None]]
+) -> None:
     """Run the async functions `main` and `other` concurrently until either one ends, and then
     cancel the other. If either raises, re-raise the first exception.
     """

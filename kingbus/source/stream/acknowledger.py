@@ -16,7 +16,7 @@ sent without a request.
 import trio
 
 from kingbus import metrics
-from kingbus.binlog.ingest import IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.binlog.semi_sync import SemiSyncStream, build_ack_packet
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
@@ -35,7 +35,7 @@ class Acknowledger:
         connection: SourceConnection,
         relay: ChannelLog,
         stream: SemiSyncStream,
-        plain: IngestStream,
+        plain: BinlogStreamParser,
         *,
         session: int,
         counts: metrics.ReceiverMetrics,
@@ -74,17 +74,17 @@ class Acknowledger:
         self._has_begun = False
 
     @property
-    def is_active(self) -> bool:
+    def has_semi_sync_headers(self) -> bool:
         """Whether the source sends semi-sync headers."""
         return self._stream.is_active is True
 
     @property
-    def is_used(self) -> bool:
+    def source_waits_for_acks(self) -> bool:
         """Whether the source waits for acknowledgements."""
-        return self.is_active and self.is_on
+        return self.has_semi_sync_headers and self.is_on
 
     @property
-    def asked(self) -> int:
+    def ack_request_count(self) -> int:
         """How often the source has asked for an acknowledgement."""
         return self._stream.asked
 
@@ -95,7 +95,10 @@ class Acknowledger:
         The source requests no acknowledgement for transactions that it leaves out of the dump, but
         still waits for one.
         """
-        has_skipped = self.is_active and self._plain.skipped not in {None, self._skipped}
+        has_skipped = self.has_semi_sync_headers and self._plain.trailing_skipped_range not in {
+            None,
+            self._skipped,
+        }
         return self._stream.is_asked or has_skipped
 
     def record_transactions_proposed(self, *, is_applied: bool) -> None:
@@ -107,14 +110,17 @@ class Acknowledger:
         """
         stream = self._stream
         self.write_metrics()
-        is_requested, self._skipped = self.is_acknowledgement_wanted, self._plain.skipped
-        if is_applied and self.is_active and not self._has_begun:
+        is_requested, self._skipped = (
+            self.is_acknowledgement_wanted,
+            self._plain.trailing_skipped_range,
+        )
+        if is_applied and self.has_semi_sync_headers and not self._has_begun:
             # A dump by GTID set omits the transactions that the relay has, but the source may have
             # been waiting for their acknowledgement since the last leader died.
             self._has_begun = is_requested = True
         stream.is_asked = False
         if is_requested and is_applied:
-            self.applied()
+            self.acknowledge_applied_position()
 
     def write_metrics(self) -> None:
         """Bring the semi-sync metrics up to date."""
@@ -124,9 +130,9 @@ class Acknowledger:
         if self._uncounted:
             self._metrics.semi_sync_acks.inc(self._uncounted)
             self._uncounted = 0
-        self._metrics.semi_sync_active.set(self.is_used)
+        self._metrics.semi_sync_active.set(self.source_waits_for_acks)
 
-    def applied(self) -> None:
+    def acknowledge_applied_position(self) -> None:
         """Acknowledge the end of the relay's last complete transaction to the source, now that this
         node has applied the requested transactions. This method never raises.
         """
@@ -149,9 +155,9 @@ class Acknowledger:
             self._unsent = rest, file_name, position
             self._has_unsent.set()
         else:
-            self._sent(file_name, position)
+            self._record_sent_ack(file_name, position)
 
-    def _sent(self, file_name: str, position: int) -> None:
+    def _record_sent_ack(self, file_name: str, position: int) -> None:
         self.file_name, self.position = file_name, position
         self._uncounted += 1
         if not self.counts_later:
@@ -174,7 +180,7 @@ class Acknowledger:
                 rest, file_name, position = self._unsent
                 await self._connection.send(rest)
                 self._unsent = None
-                self._sent(file_name, position)
+                self._record_sent_ack(file_name, position)
                 if self._is_due:
                     self._is_due = False
-                    self.applied()
+                    self.acknowledge_applied_position()

@@ -1,4 +1,4 @@
-"""Adds the time of receipt to the batches of `IngestStream`, which has no clock.
+"""Adds the time of receipt to the batches of `BinlogStreamParser`, which has no clock.
 
 This module also decides whether the receiver is caught up, because only then does the time of
 receipt approximate the time of the commit.
@@ -8,9 +8,9 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from kingbus.binlog.ingest import IngestedBatch, IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
 from kingbus.binlog.semi_sync import SemiSyncStream
-from kingbus.binlog.steady_parser import SteadyBatch
+from kingbus.binlog.steady_parser import FastPathBatch
 
 CAUGHT_UP_VALID_SECONDS: Final = 2.5
 """For how long the relay counts as caught up with the source after a heartbeat, or after an event
@@ -37,7 +37,7 @@ class CaughtUpTracker:
         self._usual_age = self._stepped_age = -clock_difference
         self._seen_at: float | None = None
 
-    def is_over(self, now: float) -> bool:
+    def is_caught_up(self, now: float) -> bool:
         return self._seen_at is not None and 0 <= now - self._seen_at <= CAUGHT_UP_VALID_SECONDS
 
     def note_heartbeat(self, now: float) -> None:
@@ -52,12 +52,12 @@ class CaughtUpTracker:
         off = min(abs(age - self._usual_age), abs(age - self._stepped_age))
         if off <= FRESH_EVENT_AGE_SECONDS:
             self._seen_at = now
-        elif off > CLOCK_JUMP_THRESHOLD_SECONDS and self.is_over(now):
+        elif off > CLOCK_JUMP_THRESHOLD_SECONDS and self.is_caught_up(now):
             self._stepped_age = age
 
 
-class TimestampedIngestStream(IngestStream):
-    """An `IngestStream` that stamps each batch with its time of receipt.
+class TimestampedIngestStream(BinlogStreamParser):
+    """An `BinlogStreamParser` that stamps each batch with its time of receipt.
 
     `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it.
     The time is stored only while `is_understood` reports that all members understand the field.
@@ -85,27 +85,27 @@ class TimestampedIngestStream(IngestStream):
         """
         batches = super().take(idle=idle)
         if batches:
-            self._date(batches, self._received_time())
+            self._stamp_receive_time(batches, self._received_time())
             # A heartbeat that was read together with binlog events may have waited in the socket
             # for a long time, so do not take it as proof that the relay is caught up.
-            self._heartbeats_noted = self.quiet_heartbeats
-        elif idle and self.quiet_heartbeats > self._heartbeats_noted:
-            self._heartbeats_noted = self.quiet_heartbeats
+            self._heartbeats_noted = self.idle_heartbeat_count
+        elif idle and self.idle_heartbeat_count > self._heartbeats_noted:
+            self._heartbeats_noted = self.idle_heartbeat_count
             self._catching_up.note_heartbeat(self._received_time())
         return batches
 
-    def take_steady(
+    def parse_on_fast_path(
         self, data: bytes, semi_sync: SemiSyncStream | None, unasked_bytes_max: int
-    ) -> SteadyBatch | None:
+    ) -> FastPathBatch | None:
         """Parse `data` into a batch of binlog events on the fast path for small transactions, and
         stamp the batch with its time of receipt.
         """
-        batch = super().take_steady(data, semi_sync, unasked_bytes_max)
-        if batch is not None and batch.used:
+        batch = super().parse_on_fast_path(data, semi_sync, unasked_bytes_max)
+        if batch is not None and batch.consumed_bytes:
             now = self._clock()
             if not 0 <= now - self._asked_at < VERSION_CHECK_INTERVAL_SECONDS:
                 self._is_dated, self._asked_at = self._is_understood(), now
-            self._date((batch,), now if self._is_dated else 0)
+            self._stamp_receive_time((batch,), now if self._is_dated else 0)
         return batch
 
     def _received_time(self) -> float:
@@ -115,8 +115,8 @@ class TimestampedIngestStream(IngestStream):
         self._is_dated, self._asked_at = self._is_understood(), self._clock()
         return self._asked_at if self._is_dated else 0
 
-    def _date(self, batches: Sequence[IngestedBatch], now: float) -> None:
-        is_caught_up = self._catching_up.is_over(now)
+    def _stamp_receive_time(self, batches: Sequence[IngestedBatch], now: float) -> None:
+        is_caught_up = self._catching_up.is_caught_up(now)
         for batch in batches:
             batch.meta.received_time = int(now)
             if is_caught_up:

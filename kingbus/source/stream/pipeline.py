@@ -21,9 +21,10 @@ class SessionOverError(KingbusError):
     """
 
 
-class Pipeline:
+class BatchProposalPipeline:
     """Proposes one replication session's batches of binlog events to the Raft log, and tracks them
-    until they are applied. `watch` must be running during the binlog dump, to raise any failure.
+    until they are applied. `wait_and_raise_failure` must be running during the binlog dump, to
+    raise any failure.
     """
 
     def __init__(
@@ -45,14 +46,14 @@ class Pipeline:
         self._failure: Exception | None = None
         self._failed = trio.Event()
 
-    def propose_steady(self, data: bytes, sequence: int, *, is_awaited: bool) -> bool:
+    def try_propose_without_waiting(self, data: bytes, sequence: int, *, is_awaited: bool) -> bool:
         """Propose a batch of binlog events to the Raft log without waiting. Return False, with
         nothing changed, if the node cannot do that now.
         """
         # Record the batch first, because a single-node cluster applies it before the call returns.
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
-        if self._node.propose_steady(data, self._settled) is not None:
+        if self._node.propose_on_fast_path(data, self._handle_proposal_outcome) is not None:
             return True
         self._waiting.pop()
         self.under_way -= 1
@@ -64,7 +65,7 @@ class Pipeline:
         """
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
-        await self._node.propose(data, settled=self._settled)
+        await self._node.propose(data, settled=self._handle_proposal_outcome)
 
     def record_transactions_proposed(self) -> None:
         """Record that every complete transaction read from the source has been proposed to the Raft
@@ -77,7 +78,7 @@ class Pipeline:
             self._waiting[-1] = self._waiting[-1][0], True
         self._acknowledger.record_transactions_proposed(is_applied=not self._waiting)
 
-    def _settled(self, proposal: Proposal) -> None:
+    def _handle_proposal_outcome(self, proposal: Proposal) -> None:
         """Handle the result of a Raft proposal of binlog events. If the oldest pending batch was
         applied, acknowledge it to the source where needed; if a batch was lost or rejected, fail
         the session. This callback runs in a task of the Raft node.
@@ -99,7 +100,7 @@ class Pipeline:
             )
         else:
             if is_awaited and self._acknowledger is not None:
-                self._acknowledger.applied()
+                self._acknowledger.acknowledge_applied_position()
             del self._waiting[0]
             self.under_way -= 1
             self.moved.notify()
@@ -108,7 +109,7 @@ class Pipeline:
         self._failure = error
         self._failed.set()
 
-    async def watch(self) -> None:
+    async def wait_and_raise_failure(self) -> None:
         """Wait until a batch is refused or lost, and then raise that error."""
         await self._failed.wait()
         assert self._failure is not None

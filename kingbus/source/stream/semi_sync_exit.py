@@ -39,13 +39,13 @@ class SemiSyncHandoff:
         self._ended = trio.Event()
         self._ended.set()
 
-    def begin(self, connection: SourceConnection) -> None:
+    def start_connection_handoff(self, connection: SourceConnection) -> None:
         """Take over a connection whose dump used semi-sync, and close it soon."""
         assert self.nursery is not None, "the receiver runs"
         self._ended = trio.Event()
         self.nursery.start_soon(_send_empty_acks_until_closed, connection, self._ended)
 
-    async def ended(self) -> None:
+    async def wait_until_closed(self) -> None:
         """Wait until the former leader's semi-sync connection to the source has been closed."""
         await self._ended.wait()
 

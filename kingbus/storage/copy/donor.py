@@ -16,8 +16,13 @@ from threading import Lock
 from typing import Final
 
 from kingbus.raft.storage import CompactedError, UnavailableError
-from kingbus.storage.copy.errors import StaleOfferError, storage_errors
-from kingbus.storage.copy.offer import ROCKSDB_FILE_PATTERN, IndexFile, Offer, Piece
+from kingbus.storage.copy.errors import StaleCopyManifestError, translate_os_errors
+from kingbus.storage.copy.offer import (
+    ROCKSDB_FILE_PATTERN,
+    CopyManifest,
+    OfferedDatabaseFile,
+    OfferedSegment,
+)
 from kingbus.storage.directory import read_identity_file
 from kingbus.storage.errors import DamagedDatabaseError, StorageError
 from kingbus.storage.layout import CHECKPOINT_DIRECTORY, IDENTITY_FILE
@@ -32,10 +37,10 @@ These bytes hold the table's properties, including the ids of the database and s
 it.
 """
 
-_checkpointing = Lock()
+_database_checkpoint_lock = Lock()
 
 
-class Donor:
+class FileCopyDonor:
     """Lets another cluster member copy this running node's Raft log segments and a checkpoint of
     its RocksDB database. All methods block and are thread-safe.
     """
@@ -43,7 +48,8 @@ class Donor:
     def __init__(self, data_dir: Path, log: LogStore, database: StateStore) -> None:
         """Take a RocksDB checkpoint, and list in `offer` the files that another node can copy.
 
-        Raises StaleOfferError if the Raft log is being purged or replaced, and other StorageErrors.
+        Raises StaleCopyManifestError if the Raft log is being purged or replaced, and other
+        StorageErrors.
         """
         self._data_dir = data_dir
         self._log = log
@@ -55,15 +61,15 @@ class Donor:
         """The names of the segment files that are open for the copying node to read, oldest
         first.
         """
-        self._pieces: dict[str, Piece] = {}
+        self._pieces: dict[str, OfferedSegment] = {}
         try:
-            with storage_errors("offer a copy"):
+            with translate_os_errors("offer a copy"):
                 self.offer = self._make_offer()
         except BaseException:
             self.close()
             raise
 
-    def _make_offer(self) -> Offer:
+    def _make_offer(self) -> CopyManifest:
         log, identity = self._log, read_identity_file(self._data_dir)
         if identity is None:
             raise StorageError(f"{self._data_dir / IDENTITY_FILE} is missing")
@@ -71,7 +77,7 @@ class Donor:
         written = self._database.applied()
         with self._open_database_checkpoint() as copy:
             if copy.installing() is not None:
-                raise StaleOfferError(
+                raise StaleCopyManifestError(
                     "the donor node is installing a Raft snapshot, so its files cannot be copied "
                     "now"
                 )
@@ -86,31 +92,31 @@ class Donor:
             for name in filter(ROCKSDB_FILE_PATTERN.fullmatch, self._files.names(copy.path)):
                 self._held[name] = self._files.open(copy.path / name)
         index_files = tuple(map(self._describe_database_file, self._held))
-        start, segments = log.outline()
+        start, segments = log.describe_segments()
         if start.index + 1 != first:
-            raise StaleOfferError(
+            raise StaleCopyManifestError(
                 "the donor node purged its Raft log while listing the files to copy"
             )
         try:
             applied_term = log.term(applied)
         except (CompactedError, UnavailableError):
-            raise StaleOfferError(
+            raise StaleCopyManifestError(
                 f"the donor node's Raft log lacks entry {applied}, the last entry applied to its "
                 "database"
             ) from None
         if segments[-1][1] <= applied:
-            raise StaleOfferError(
+            raise StaleCopyManifestError(
                 f"the donor node has not finished writing Raft log entry {applied} to disk"
             )
         pieces = tuple(
-            Piece(header=header, stop=min(stop, applied + 1), size=size)
+            OfferedSegment(header=header, stop=min(stop, applied + 1), size=size)
             for header, stop, size in segments
             if max(header.first_index, first) < min(stop, applied + 1)
         )
         self._pieces = {piece.name: piece for piece in pieces}
         if pieces:
             self._open_offered_segment(pieces[-1].name)
-        return Offer(
+        return CopyManifest(
             cluster_id=identity.cluster_id,
             term=max(log.initial_state()[0].term, applied_term),
             applied=applied,
@@ -125,7 +131,7 @@ class Donor:
     def _open_database_checkpoint(self) -> Iterator[StateStore]:
         """Yield a new checkpoint of the database, and unlink its files after the block."""
         path = self._data_dir / CHECKPOINT_DIRECTORY / self._files.random_bytes(8).hex()
-        with _checkpointing:
+        with _database_checkpoint_lock:
             try:
                 # Create the parent directory first, because RocksDB also puts a temporary directory
                 # there.
@@ -135,18 +141,18 @@ class Donor:
             finally:
                 shutil.rmtree(path.parent, ignore_errors=True)
 
-    def _describe_database_file(self, name: str) -> IndexFile:
+    def _describe_database_file(self, name: str) -> OfferedDatabaseFile:
         fd = self._held[name]
         size = self._files.size(fd)
         length = min(size, SST_FINGERPRINT_BYTES) if name.endswith(".sst") else size
         digest = hashlib.blake2b(self._files.pread(fd, length, size - length), digest_size=16)
-        return IndexFile(name=name, size=size, digest=digest.hexdigest())
+        return OfferedDatabaseFile(name=name, size=size, digest=digest.hexdigest())
 
     def _open_offered_segment(self, name: str) -> None:
         piece = self._pieces.get(name)
-        fd = self._log.open_segment(piece.header) if piece else None
+        fd = self._log.open_segment_file(piece.header) if piece else None
         if fd is None:
-            raise StaleOfferError(
+            raise StaleCopyManifestError(
                 f"the donor no longer has the Raft log segment {name}: the file was purged or "
                 "rewritten after the copy began"
             )
@@ -156,10 +162,10 @@ class Donor:
         """Read part of a Raft log segment or RocksDB file for the node that is copying it. The data
         is not verified here.
 
-        Raises StaleOfferError if the file was purged or rewritten after it was offered, and other
-        StorageErrors.
+        Raises StaleCopyManifestError if the file was purged or rewritten after it was offered, and
+        other StorageErrors.
         """
-        with self._lock, storage_errors(f"read {name}"):
+        with self._lock, translate_os_errors(f"read {name}"):
             if name not in self._held:
                 self._open_offered_segment(name)
                 self._reading.append(name)
@@ -175,7 +181,7 @@ class Donor:
         # Pad a truncated file, so that it fails the recipient's verification like any damaged file.
         return data.ljust(length, b"\0")
 
-    def check(self, index: int) -> None:
+    def check_reported_damage(self, index: int) -> None:
         """Check this node's own copy of Raft log entry `index`, after a node that copied the entry
         has reported it as damaged.
 
@@ -183,20 +189,23 @@ class Donor:
         the data would get.
         """
         if not index:
-            with storage_errors("check the database"), self._open_database_checkpoint() as copy:
+            with (
+                translate_os_errors("check the database"),
+                self._open_database_checkpoint() as copy,
+            ):
                 copy.verify()
             return
         for piece in self.offer.segments:
             # Ask the repair task to check the whole segment file, because the reported damage may
             # be in a record other than an entry.
-            if piece.first <= index < piece.stop:
-                self._log.suspect(Path(piece.name))
+            if piece.first_index <= index < piece.stop:
+                self._log.request_segment_check(Path(piece.name))
         try:
             self._log.read(index, index + 1, 0)
         except (CompactedError, UnavailableError):
             return
 
-    def held_bytes(self) -> int:
+    def deleted_open_file_bytes(self) -> int:
         """Return the size of the files that are already deleted, but still take disk space because
         they are kept open for the copying node.
         """

@@ -5,17 +5,17 @@ recipient.
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kingbus.storage.errors import NoRoomError, StorageError
+from kingbus.storage.errors import DiskFullError, StorageError
 from kingbus.storage.files import is_out_of_disk_space
 
 
-class StaleOfferError(StorageError):
+class StaleCopyManifestError(StorageError):
     """Raised while one node copies another node's files, if either node's Raft log has changed
     since the files were listed. The copy can resume with a new list of files.
     """
 
 
-class UnfitOfferError(StorageError):
+class UnusableDonorError(StorageError):
     """Raised if this node cannot use the files of the node that it wants to copy from (the donor).
     This node must try another donor, or catch up through ordinary Raft replication.
     """
@@ -34,10 +34,10 @@ class DamagedCopyError(StorageError):
 
 
 @contextmanager
-def storage_errors(action: str) -> Iterator[None]:
-    """Turn an OSError into NoRoomError or StorageError."""
+def translate_os_errors(action: str) -> Iterator[None]:
+    """Turn an OSError into DiskFullError or StorageError."""
     try:
         yield
     except OSError as error:
-        kind = NoRoomError if is_out_of_disk_space(error) else StorageError
+        kind = DiskFullError if is_out_of_disk_space(error) else StorageError
         raise kind(f"cannot {action}: {error}") from error

@@ -12,11 +12,20 @@ from pathlib import Path
 from kingbus.raft.types import HardState
 from kingbus.storage.appender import encode_segment_head
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError, storage_errors
-from kingbus.storage.copy.offer import Offer
-from kingbus.storage.copy.plan import make_plan
+from kingbus.storage.copy.errors import (
+    StaleCopyManifestError,
+    UnusableDonorError,
+    translate_os_errors,
+)
+from kingbus.storage.copy.offer import CopyManifest
+from kingbus.storage.copy.plan import plan_segment_copy
 from kingbus.storage.copy.staged import StagedFiles, read_offer_file
-from kingbus.storage.crash_scan import FoundLog, check_tail, find_log, rewrite_unsynced_tail
+from kingbus.storage.crash_scan import (
+    ScannedLogDirectory,
+    check_for_torn_write,
+    find_log,
+    rewrite_unsynced_tail,
+)
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.files import (
     FileSystem,
@@ -29,11 +38,13 @@ from kingbus.storage.record import HEADER_BYTES, RECORD_HEADER_STRUCT
 from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import SegmentHeader, pack_footer, read_footer, segment_name
 from kingbus.storage.snapshot_files import decode_start_file
-from kingbus.storage.stored_entries import StoredEntries
+from kingbus.storage.stored_entries import RaftLogReader
 from kingbus.storage.switch import AtomicFileChanges
 
 
-def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
+def install_copied_files(
+    directory: DataDirectory, offer: CopyManifest, *, files: FileSystem | None = None
+) -> None:
     """Replace this node's Raft log and database with the files that `Staging` has copied from
     another node.
 
@@ -42,21 +53,23 @@ def install(directory: DataDirectory, offer: Offer, *, files: FileSystem | None 
     """
     files = files or LocalFileSystem()
     staged = StagedFiles(files, directory.path, offer)
-    with storage_errors("install the copy"):
+    with translate_os_errors("install the copy"):
         if read_offer_file(staged.complete) != offer:
-            raise StaleOfferError("the copy of the donor node's files is not complete")
+            raise StaleCopyManifestError("the copy of the donor node's files is not complete")
         switch = _plan_file_operations(files, directory, offer, staged)
         switch.move(staged.state, directory.state_path)
         switch.remove(staged.path)
-        switch.perform(files)
+        switch.apply_changes(files)
 
 
-def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = None) -> None:
+def free_space_for_copy(
+    directory: DataDirectory, offer: CopyManifest, *, files: FileSystem | None = None
+) -> None:
     """Free disk space before another node's files are copied, by deleting this node's RocksDB
     database and the Raft log entries that the other node has already purged.
 
     The next start rebuilds the database from the other node's `log-start` file. This call blocks,
-    and raises the same errors as `install`.
+    and raises the same errors as `install_copied_files`.
     """
     files, start, kept = (
         files or LocalFileSystem(),
@@ -64,29 +77,29 @@ def trim(directory: DataDirectory, offer: Offer, *, files: FileSystem | None = N
         decode_start_file(offer.start_file),
     )
     if kept is None or kept.index != start.index:
-        raise UnfitOfferError(
+        raise UnusableDonorError(
             "the donor node lacks the saved relay state for the start of its Raft log"
         )
     staged = StagedFiles(files, directory.path, offer)
-    with storage_errors("free disk space for the files to be copied from the donor node"):
+    with translate_os_errors("free disk space for the files to be copied from the donor node"):
         empty = staged.path / "empty"
         files.make_directory(empty)
         at_start = replace(offer, applied=start.index, applied_term=start.term)
         switch = _plan_file_operations(files, directory, at_start, staged)
         switch.move(empty, directory.state_path)
-        switch.perform(files)
+        switch.apply_changes(files)
 
 
-class _ClosedLog(StoredEntries):
+class _ClosedLog(RaftLogReader):
     """A view of a stopped node's Raft log, for planning which segment files to keep. Opening the
     view syncs the log to its end. No entry's data is read, so no encryption keys are needed.
     """
 
-    def __init__(self, files: FileSystem, found: FoundLog) -> None:
+    def __init__(self, files: FileSystem, found: ScannedLogDirectory) -> None:
         super().__init__(files=files, cache_bytes=0, keys=Keyring())
-        active, replay = found.segments[-1], found.replay
+        active, replay = found.segments[-1], found.last_segment_scan
         with open_descriptor(files, active.path, write=True) as fd:
-            check_tail(files, fd, active, replay)
+            check_for_torn_write(files, fd, active, replay)
             rewrite_unsynced_tail(files, fd, active, replay)
             files.fsync(fd)
         active.index, active.file_bytes = replay.index, replay.end
@@ -96,7 +109,7 @@ class _ClosedLog(StoredEntries):
 
 
 def _plan_file_operations(
-    files: FileSystem, directory: DataDirectory, offer: Offer, staged: StagedFiles
+    files: FileSystem, directory: DataDirectory, offer: CopyManifest, staged: StagedFiles
 ) -> AtomicFileChanges:
     """Plan the renames, writes and removals that combine this node's Raft log with the segment
     files copied from another node.
@@ -107,24 +120,26 @@ def _plan_file_operations(
     log_path, identity = directory.log_path, directory.identity
     found = find_log(files, log_path)
     if found is None or identity is None or identity.cluster_id != offer.cluster_id:
-        raise UnfitOfferError(
+        raise UnusableDonorError(
             f"the data directory {directory.path} has no log that belongs to the donor node's "
             "cluster"
         )
-    log, state = _ClosedLog(files, found), found.replay.hard_state
-    plan = make_plan(offer, log, state.commit, staged.pieces())
+    log, state = _ClosedLog(files, found), found.last_segment_scan.hard_state
+    plan = plan_segment_copy(offer, log, state.commit, staged.list_verified_segments())
     active = found.segments[-1].header
     fresh = replace(
         active,
-        first_index=plan.last + 1,
-        previous_term=log.term(plan.last) if plan.last > offer.applied else offer.applied_term,
+        first_index=plan.last_index + 1,
+        previous_term=log.term(plan.last_index)
+        if plan.last_index > offer.applied
+        else offer.applied_term,
         previous_end=0,
         segment_id=files.random_bytes(16),
     )
     switch = AtomicFileChanges(directory.path)
-    before = plan.own[-1].header if plan.own else None
-    source = log_path / plan.own[-1].name if plan.own else log_path
-    for sequence, piece in enumerate((*plan.copied, None), active.sequence + 1):
+    before = plan.kept_local_segments[-1].header if plan.kept_local_segments else None
+    source = log_path / plan.kept_local_segments[-1].name if plan.kept_local_segments else log_path
+    for sequence, piece in enumerate((*plan.copied_segments, None), active.sequence + 1):
         header = replace(piece.header, chain_start=piece.header.crc) if piece else fresh
         end = 0
         if before is not None:
@@ -144,11 +159,13 @@ def _plan_file_operations(
             member_id=identity.member_id,
         )
         if piece is not None:
-            source = staged.verified(piece)
+            source = staged.verified_segment_path(piece)
             switch.write(_get_segment_path(log_path, before), 0, before.pack()[0])
         else:
             source = staged.path / "head"
-            conf = max(found.replay.log_start, offer.start, key=lambda each: each.conf_index)
+            conf = max(
+                found.last_segment_scan.log_start, offer.start, key=lambda each: each.conf_index
+            )
             start = replace(conf, index=offer.start.index, term=offer.start.term)
             write_and_sync_new_file(
                 files,
@@ -156,7 +173,7 @@ def _plan_file_operations(
                 encode_segment_head(before, start, _hard_state_after_copy(state, offer))[0],
             )
         switch.move(source, _get_segment_path(log_path, before))
-    kept = {piece.name for piece in plan.own}
+    kept = {piece.name for piece in plan.kept_local_segments}
     for segment in found.segments:
         if segment.path.name not in kept:
             switch.remove(segment.path)
@@ -170,7 +187,7 @@ def _get_segment_path(log_path: Path, header: SegmentHeader) -> Path:
     return log_path / segment_name(header.sequence, header.first_index)
 
 
-def _hard_state_after_copy(own: HardState, offer: Offer) -> HardState:
+def _hard_state_after_copy(own: HardState, offer: CopyManifest) -> HardState:
     """Return the Raft term, vote and commit index that this node has after installing another
     node's files.
 
@@ -184,7 +201,11 @@ def _hard_state_after_copy(own: HardState, offer: Offer) -> HardState:
 
 
 def _segment_end_and_footer(
-    files: FileSystem, path: Path, header: SegmentHeader, after: SegmentHeader, own: FoundLog
+    files: FileSystem,
+    path: Path,
+    header: SegmentHeader,
+    after: SegmentHeader,
+    own: ScannedLogDirectory,
 ) -> tuple[int, bytes]:
     """Return the offset at which a Raft log segment file must end so that the segment `after` can
     follow, and the footer to write at that offset.
@@ -197,15 +218,19 @@ def _segment_end_and_footer(
         if not is_active and (closed := read_footer(files, fd)) is not None:
             (index, end), footer = closed, b""
         else:
-            replay = own.replay if is_active else SegmentScanner(files, fd, path, header).run()
+            replay = (
+                own.last_segment_scan
+                if is_active
+                else SegmentScanner(files, fd, path, header).run()
+            )
             index, end = replay.index, replay.end
             footer = pack_footer(index, end, replay.previous)
         last = after.first_index - 1
         if index.last_index < last or index.term(last) != after.previous_term:
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 f"the copied Raft log segments do not continue from entry {last} in {path}"
             )
-        if (shorter := index.shortened(after.first_index)) is not None:
+        if (shorter := index.find_truncation_point(after.first_index)) is not None:
             index, end = shorter
             footer = pack_footer(
                 index, end, RECORD_HEADER_STRUCT.unpack(files.pread(fd, HEADER_BYTES, end))[1]

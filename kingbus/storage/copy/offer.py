@@ -12,7 +12,7 @@ from typing import Any, Final, Self, get_origin, get_type_hints
 
 from google.protobuf.message import DecodeError
 
-from kingbus.storage.copy.errors import UnfitOfferError
+from kingbus.storage.copy.errors import UnusableDonorError
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import SegmentHeader, segment_name
 
@@ -29,7 +29,7 @@ _OFFER_DECODING_ERRORS: Final = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Piece:
+class OfferedSegment:
     """A Raft log segment file of `size` bytes that one node copies from another. Only the entries
     below the index `stop` are used.
     """
@@ -39,18 +39,18 @@ class Piece:
     size: int
 
     @property
-    def first(self) -> int:
+    def first_index(self) -> int:
         """The index of the segment's first entry."""
         return self.header.first_index
 
     @property
     def name(self) -> str:
         """The name of this Raft log segment file on the node where the file was written."""
-        return segment_name(self.header.sequence, self.first)
+        return segment_name(self.header.sequence, self.first_index)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class IndexFile:
+class OfferedDatabaseFile:
     """A RocksDB file that a node offers to another node for copying. `digest` distinguishes files
     with the same name and size.
     """
@@ -61,7 +61,7 @@ class IndexFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Offer:
+class CopyManifest:
     """The list of Raft log segments and RocksDB files that one node (the donor) offers to another
     node for copying.
 
@@ -76,24 +76,26 @@ class Offer:
     applied_term: int
     start: LogStart
     start_file: bytes
-    segments: tuple[Piece, ...]
-    index_files: tuple[IndexFile, ...]
+    segments: tuple[OfferedSegment, ...]
+    index_files: tuple[OfferedDatabaseFile, ...]
 
     @property
-    def index_bytes(self) -> int:
+    def database_bytes(self) -> int:
         """The total size of the offered RocksDB files."""
         return sum(each.size for each in self.index_files)
 
     @property
     def total_bytes(self) -> int:
         """The total size of the offered RocksDB files and Raft log segments."""
-        return self.index_bytes + sum(each.size for each in self.segments)
+        return self.database_bytes + sum(each.size for each in self.segments)
 
-    def last_term(self, piece: Piece) -> int:
+    def last_term_of_segment(self, piece: OfferedSegment) -> int:
         """Return the Raft term of the last entry that is copied from the offered segment file
         `piece`.
         """
-        after = (each.header.previous_term for each in self.segments if each.first == piece.stop)
+        after = (
+            each.header.previous_term for each in self.segments if each.first_index == piece.stop
+        )
         return next(after, self.applied_term)
 
     def encode(self) -> bytes:
@@ -107,7 +109,8 @@ class Offer:
     def decode(cls, data: bytes) -> Self:
         """Decode a list of files to copy that another node has encoded with `encode`.
 
-        Raises UnfitOfferError if the data is invalid, or has fields from a newer kingbus version.
+        Raises UnusableDonorError if the data is invalid, or has fields from a newer kingbus
+        version.
         """
         try:
             fields = json.loads(zlib.decompressobj().decompress(data, DECODED_OFFER_BYTES_MAX))
@@ -115,7 +118,7 @@ class Offer:
                 "start": LogStart.unpack(bytes.fromhex(fields["start"])),
                 "start_file": bytes.fromhex(fields["start_file"]),
                 "segments": tuple(_decode_offered_segment(**each) for each in fields["segments"]),
-                "index_files": tuple(IndexFile(**each) for each in fields["index_files"]),
+                "index_files": tuple(OfferedDatabaseFile(**each) for each in fields["index_files"]),
             }
             offer = cls(**fields)
             headers = [each.header for each in offer.segments]
@@ -128,15 +131,15 @@ class Offer:
             if not all(ROCKSDB_FILE_PATTERN.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("one of the listed database files is not a RocksDB file")
         except _OFFER_DECODING_ERRORS as error:
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 f"the donor node's list of files to copy cannot be read: {error}"
             ) from None
         return offer
 
 
-def _decode_offered_segment(header: dict[str, Any], stop: int, size: int) -> Piece:
+def _decode_offered_segment(header: dict[str, Any], stop: int, size: int) -> OfferedSegment:
     header["segment_id"] = bytes.fromhex(header["segment_id"])
-    return Piece(header=SegmentHeader(**header), stop=stop, size=size)
+    return OfferedSegment(header=SegmentHeader(**header), stop=stop, size=size)
 
 
 def _check_fields(record: object) -> None:

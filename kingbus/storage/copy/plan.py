@@ -10,69 +10,74 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kingbus.raft.storage import CompactedError, UnavailableError
-from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.offer import Offer, Piece
-from kingbus.storage.stored_entries import StoredEntries
+from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
+from kingbus.storage.copy.offer import CopyManifest, OfferedSegment
+from kingbus.storage.stored_entries import RaftLogReader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class SegmentCopyPlan:
     """The segment files that will form this node's Raft log after a copy from another node: first
-    the local files (`own`), then the `copied` files, up to the entry `last`.
+    the local files (`kept_local_segments`), then the `copied_segments` files, up to the entry
+    `last_index`.
     """
 
-    own: Sequence[Piece]
-    copied: Sequence[Piece]
-    last: int
+    kept_local_segments: Sequence[OfferedSegment]
+    copied_segments: Sequence[OfferedSegment]
+    last_index: int
 
 
-def make_plan(offer: Offer, log: StoredEntries, commit: int, *sources: Sequence[Piece]) -> Plan:
+def plan_segment_copy(
+    offer: CopyManifest, log: RaftLogReader, commit: int, *sources: Sequence[OfferedSegment]
+) -> SegmentCopyPlan:
     """Choose which of this node's Raft log segments to keep, and which to take from the node that
     is being copied (the donor).
 
     Each missing entry comes from the first list of segments in `sources` that contains the entry.
     If the local log contains the donor's last applied entry, the local log is kept to its end.
     Otherwise it is kept only up to `commit`; none of its entries after the donor's applied entry
-    could ever be committed. Raises UnfitOfferError or StaleOfferError.
+    could ever be committed. Raises UnusableDonorError or StaleCopyManifestError.
     """
-    start, segments = log.outline()
+    start, segments = log.describe_segments()
     first = offer.start.index + 1
     matches = _has_entry(log, offer.applied, offer.applied_term)
     last = max(offer.applied, segments[-1][1] - 1) if matches else offer.applied
     if start.index >= first and max(last, start.index) > offer.applied:
-        raise UnfitOfferError(
+        raise UnusableDonorError(
             "the donor node is behind this node: it still has Raft log entries that this node "
             "has purged"
         )
     if commit >= offer.applied and not matches:
-        raise UnfitOfferError(
+        raise UnusableDonorError(
             f"Raft log entry {offer.applied} differs between the donor node and this node"
         )
     at = first
     if start.index < first:
         at = max(first, (last if matches else commit) + 1)
     own = [
-        Piece(header=header, stop=min(stop, at), size=size)
+        OfferedSegment(header=header, stop=min(stop, at), size=size)
         for header, stop, size in segments
         if max(header.first_index, first) < min(stop, at)
     ]
-    copied: list[Piece] = []
+    copied: list[OfferedSegment] = []
     while at <= last:
-        piece = next((p for source in sources for p in source if p.first <= at < p.stop), None)
+        piece = next(
+            (p for source in sources for p in source if p.first_index <= at < p.stop), None
+        )
         if piece is None:
-            raise StaleOfferError(
+            raise StaleCopyManifestError(
                 f"the copy lacks Raft log entry {at}, which none of the donor node's segment "
                 "files contains"
             )
         for chain in (copied, own):
-            while chain and piece.first <= max(chain[-1].first, first):
+            while chain and piece.first_index <= max(chain[-1].first_index, first):
                 chain.pop()
         copied.append(piece)
         at = piece.stop
-    return Plan(own=own, copied=copied, last=last)
+    return SegmentCopyPlan(kept_local_segments=own, copied_segments=copied, last_index=last)
 
 
-def _has_entry(log: StoredEntries, index: int, term: int) -> bool:
+def _has_entry(log: RaftLogReader, index: int, term: int) -> bool:
     try:
         return log.term(index) == term
     except (CompactedError, UnavailableError):

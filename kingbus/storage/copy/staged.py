@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kingbus.storage.copy.offer import Offer, Piece
+from kingbus.storage.copy.offer import CopyManifest, OfferedSegment
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, open_descriptor
 from kingbus.storage.layout import COPY_DIRECTORY, STATE_DIRECTORY
@@ -27,7 +27,7 @@ class StagedFiles:
     they are installed.
     """
 
-    def __init__(self, files: FileSystem, data_dir: Path, offer: Offer) -> None:
+    def __init__(self, files: FileSystem, data_dir: Path, offer: CopyManifest) -> None:
         self._files = files
         self._cluster_id = offer.cluster_id
         self.path = data_dir / COPY_DIRECTORY
@@ -35,7 +35,7 @@ class StagedFiles:
         self.offer = self.path / "offer"
         self.complete = self.path / "complete"
 
-    def part(self, piece: Piece) -> Path:
+    def partial_segment_path(self, piece: OfferedSegment) -> Path:
         """Return the path of the partial file into which a segment is received."""
         header = piece.header
         return (
@@ -43,11 +43,11 @@ class StagedFiles:
             f"{PARTIAL_FILE_SUFFIX}"
         )
 
-    def verified(self, piece: Piece) -> Path:
+    def verified_segment_path(self, piece: OfferedSegment) -> Path:
         """Return the path at which a verified segment waits to be installed."""
-        return self.part(piece).with_suffix(f".{piece.stop}.{piece.name}")
+        return self.partial_segment_path(piece).with_suffix(f".{piece.stop}.{piece.name}")
 
-    def pieces(self) -> list[Piece]:
+    def list_verified_segments(self) -> list[OfferedSegment]:
         """List the Raft log segment files in the staging directory that were completely copied from
         another node and verified, newest first. This call blocks.
         """
@@ -56,17 +56,17 @@ class StagedFiles:
             _, stop, name = path.name.split(".", 2)
             with suppress(StorageError, ValueError), open_descriptor(files, path) as fd:
                 header = read_header(files, fd, Path(name))
-                piece = Piece(header=header, stop=int(stop), size=files.size(fd))
-                if self.verified(piece) == path and read_footer(files, fd) is not None:
+                piece = OfferedSegment(header=header, stop=int(stop), size=files.size(fd))
+                if self.verified_segment_path(piece) == path and read_footer(files, fd) is not None:
                     found.append(piece)
         return sorted(found, key=lambda piece: (-piece.stop, piece.size))
 
 
-def read_offer_file(path: Path) -> Offer | None:
+def read_offer_file(path: Path) -> CopyManifest | None:
     """Read a saved list of the files that another node offered for copying, or return None if the
     saved file is missing or incomplete. This call blocks.
     """
     try:
-        return Offer.decode(path.read_bytes())
+        return CopyManifest.decode(path.read_bytes())
     except (FileNotFoundError, StorageError):
         return None

@@ -13,9 +13,9 @@ from typing import Final
 
 from kingbus.inputs.units import format_size
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.copy.errors import DamagedCopyError, UnfitOfferError, storage_errors
-from kingbus.storage.copy.offer import IndexFile, Offer, Piece
-from kingbus.storage.copy.plan import Plan, make_plan
+from kingbus.storage.copy.errors import DamagedCopyError, UnusableDonorError, translate_os_errors
+from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile, OfferedSegment
+from kingbus.storage.copy.plan import SegmentCopyPlan, plan_segment_copy
 from kingbus.storage.copy.staged import PARTIAL_FILE_SUFFIX, StagedFiles, read_offer_file
 from kingbus.storage.database import directory_bytes
 from kingbus.storage.directory import read_identity_file
@@ -39,7 +39,7 @@ unsynced data would delay the syncs of the Raft log, and so delay commits.
 
 
 @dataclass(frozen=True, slots=True)
-class MissingRange:
+class FileRangeToFetch:
     """The byte range of a file that this node has yet to fetch from the node that it is copying."""
 
     name: str
@@ -56,36 +56,40 @@ class Staging:
     """
 
     def __init__(
-        self, data_dir: Path, offer: Offer, log: LogStore, *, keys: Keyring | None = None
+        self, data_dir: Path, offer: CopyManifest, log: LogStore, *, keys: Keyring | None = None
     ) -> None:
         """Plan which files to copy from another node, and keep any usable files from earlier
         attempts.
 
         `keys` are all of this node's encryption keys, by default those of its Raft log. Raises
-        UnfitOfferError if this node cannot use the offered files.
+        UnusableDonorError if this node cannot use the offered files.
         """
         self._data_dir = data_dir
         self._offer = offer
         self._log = log
         self._files = log.files
         self._staged = StagedFiles(log.files, data_dir, offer)
-        self._missing: deque[Piece | IndexFile] = deque()
+        self._missing: deque[OfferedSegment | OfferedDatabaseFile] = deque()
         self._fd: int | None = None
         self._offset = self._synced = 0
         self._is_resumed = self._is_complete = False
         self.done_bytes = 0
-        with storage_errors("prepare the copy"):
+        with translate_os_errors("prepare the copy"):
             verified, commit = self._reusable_segments(), log.initial_state()[0].commit
-            plan = make_plan(offer, log, commit, verified, offer.segments)
-            can_trim = self._can_drop_purged_entries()
+            plan = plan_segment_copy(offer, log, commit, verified, offer.segments)
+            can_trim = self._can_free_space_for_copy()
             if self._estimate_peak_disk_bytes(plan) > log.reserve_bytes and not can_trim:
                 # The copy would exceed `reserve-data-size`, so reuse only those previously fetched
                 # segment files that the other node still offers. The others may overlap, or be
                 # larger than the compacted versions that the node has now.
-                offered = set(map(self._staged.verified, offer.segments))
-                verified = [each for each in verified if self._staged.verified(each) in offered]
-                plan = make_plan(offer, log, commit, verified, offer.segments)
-            self.total_bytes = offer.index_bytes + sum(each.size for each in plan.copied)
+                offered = set(map(self._staged.verified_segment_path, offer.segments))
+                verified = [
+                    each for each in verified if self._staged.verified_segment_path(each) in offered
+                ]
+                plan = plan_segment_copy(offer, log, commit, verified, offer.segments)
+            self.total_bytes = offer.database_bytes + sum(
+                each.size for each in plan.copied_segments
+            )
             self._check_usable(plan, log.keys if keys is None else keys)
             self.needs_trim = can_trim and bool(self._describe_space_shortage(plan))
             """Whether this node must first delete its database and its oldest Raft log entries
@@ -93,7 +97,7 @@ class Staging:
             """
             if not self.needs_trim:
                 if lack := self._describe_space_shortage(plan):
-                    raise UnfitOfferError(lack)
+                    raise UnusableDonorError(lack)
                 self._reuse_staged_segments(plan, verified)
                 self._reuse_staged_database()
                 if offer.segments and (newest := offer.segments[-1]) in self._missing:
@@ -101,52 +105,52 @@ class Staging:
                     self._missing.append(newest)
                 log.reserve_temporary_space(self.total_bytes)
 
-    def _check_usable(self, plan: Plan, keys: Keyring) -> None:
+    def _check_usable(self, plan: SegmentCopyPlan, keys: Keyring) -> None:
         offer, identity = self._offer, read_identity_file(self._data_dir)
         if identity is None or identity.cluster_id != offer.cluster_id:
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 f"the donor node belongs to another cluster, with the id {offer.cluster_id:x}"
             )
-        for piece in plan.copied:
+        for piece in plan.copied_segments:
             if (key_id := piece.header.key_id) and key_id not in keys:
-                raise UnfitOfferError(
+                raise UnusableDonorError(
                     f"the donor node's Raft log is encrypted with the unknown cluster key {key_id}"
                 )
         # If this node's Raft log is fully encrypted, require the same of all the other node's
         # segments, even those that are not copied. The copied RocksDB database holds table names
         # from all segments, and these names are encrypted only if their segment is.
-        is_sealed = all(piece.header.key_id for piece in plan.own)
-        gained = (*plan.copied, *offer.segments) if is_sealed else plan.copied
+        is_sealed = all(piece.header.key_id for piece in plan.kept_local_segments)
+        gained = (*plan.copied_segments, *offer.segments) if is_sealed else plan.copied_segments
         if self._log.at_rest.key_id and not all(piece.header.key_id for piece in gained):
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 "this node encrypts its Raft log, but the donor node has plain segments that are "
                 "not encrypted"
             )
         places = (self._data_dir, self._log.directory, self._data_dir / STATE_DIRECTORY)
         if len({each.stat().st_dev for each in places if each.exists()}) > 1:
-            raise UnfitOfferError(
+            raise UnusableDonorError(
                 f"the data directory {self._data_dir} is spread over several file systems, so "
                 "copied files cannot be moved into place"
             )
 
-    def _can_drop_purged_entries(self) -> bool:
+    def _can_free_space_for_copy(self) -> bool:
         offer, log, kept = self._offer, self._log, decode_start_file(self._offer.start_file)
         could_fit = offer.total_bytes + log.segment_bytes <= log.reserve_bytes
         return (
             could_fit and kept is not None and log.first_index() <= kept.index == offer.start.index
         )
 
-    def _estimate_peak_disk_bytes(self, plan: Plan) -> int:
+    def _estimate_peak_disk_bytes(self, plan: SegmentCopyPlan) -> int:
         """Estimate the most disk space that this node's Raft log, its RocksDB database and the
         files copied from another node take together, before or after the copy is installed.
         """
         own = sum(self._log.segment_sizes()[1][:-1])
         own += directory_bytes(self._data_dir / STATE_DIRECTORY)
-        own = max(own, sum(each.size for each in plan.own))
-        copied = self._offer.index_bytes + sum(each.size for each in plan.copied)
+        own = max(own, sum(each.size for each in plan.kept_local_segments))
+        copied = self._offer.database_bytes + sum(each.size for each in plan.copied_segments)
         return own + self._log.segment_bytes + copied
 
-    def _describe_space_shortage(self, plan: Plan) -> str:
+    def _describe_space_shortage(self, plan: SegmentCopyPlan) -> str:
         peak, reserve = self._estimate_peak_disk_bytes(plan), self._log.reserve_bytes
         if peak > reserve:
             return (
@@ -159,30 +163,30 @@ class Staging:
             return f"the copy has {format_size(self.total_bytes)}, and {format_size(free)} is free"
         return ""
 
-    def _reusable_segments(self) -> list[Piece]:
+    def _reusable_segments(self) -> list[OfferedSegment]:
         """Return the Raft log segment files that an earlier, interrupted copy has fetched and
         verified, and that this copy can reuse.
 
         A repair may have blanked the entries that the earlier sending node had already purged. So a
         segment that contains such entries is left out if the current copy needs them.
         """
-        pieces, before = self._staged.pieces(), read_offer_file(self._staged.offer)
+        pieces, before = self._staged.list_verified_segments(), read_offer_file(self._staged.offer)
         if before is not None and before.start.index > self._offer.start.index:
-            return [each for each in pieces if each.first > before.start.index]
+            return [each for each in pieces if each.first_index > before.start.index]
         return pieces
 
-    def _reuse_staged_segments(self, plan: Plan, verified: list[Piece]) -> None:
+    def _reuse_staged_segments(self, plan: SegmentCopyPlan, verified: list[OfferedSegment]) -> None:
         files, staged = self._files, self._staged
         files.make_directory(staged.state)
-        kept = set(verified) & set(plan.copied)
-        missing = [piece for piece in plan.copied if piece not in kept]
-        parts = set(map(staged.part, missing))
+        kept = set(verified) & set(plan.copied_segments)
+        missing = [piece for piece in plan.copied_segments if piece not in kept]
+        parts = set(map(staged.partial_segment_path, missing))
         for piece in set(verified) - kept:
             # Resume fetching this segment, because the sending node was still writing the file
             # during the earlier attempt and the file has grown.
-            if (part := staged.part(piece)) in parts:
-                files.rename(staged.verified(piece), part)
-        useful = {staged.state, staged.offer, *parts, *map(staged.verified, kept)}
+            if (part := staged.partial_segment_path(piece)) in parts:
+                files.rename(staged.verified_segment_path(piece), part)
+        useful = {staged.state, staged.offer, *parts, *map(staged.verified_segment_path, kept)}
         for path in sorted(set(staged.path.iterdir()) - useful):
             remove_tree(files, path)
         files.sync_directory(staged.path)
@@ -203,13 +207,13 @@ class Staging:
             else:
                 self._missing.append(each)
 
-    def _remove_staged_database_files(self, *, keep: set[IndexFile]) -> None:
+    def _remove_staged_database_files(self, *, keep: set[OfferedDatabaseFile]) -> None:
         files, state = self._files, self._staged.state
         for name in sorted(set(files.names(state)) - {each.name for each in keep}):
             remove_tree(files, state / name)
         files.sync_directory(state)
 
-    def wanted(self) -> MissingRange | None:
+    def next_range_to_fetch(self) -> FileRangeToFetch | None:
         """Return the next byte range to fetch from the node that is being copied, after verifying
         all files that have arrived completely.
 
@@ -217,12 +221,12 @@ class Staging:
         removing a damaged file; the other files stay.
         """
         assert not self.needs_trim, "trim first"
-        with storage_errors("store the copy"):
+        with translate_os_errors("store the copy"):
             while self._missing:
                 file = self._missing[0]
                 fd = self._open_partial_file(file) if self._fd is None else self._fd
                 if self._offset < file.size:
-                    return MissingRange(file.name, self._offset, file.size - self._offset)
+                    return FileRangeToFetch(file.name, self._offset, file.size - self._offset)
                 self._finish_received_file(file, fd)
             if not self._is_complete:
                 self._verify_staged_database()
@@ -230,7 +234,7 @@ class Staging:
                 self._is_complete = True
         return None
 
-    def list_files_to_prefetch(self, files_max: int) -> list[MissingRange]:
+    def list_files_to_prefetch(self, files_max: int) -> list[FileRangeToFetch]:
         """List up to `files_max` files that follow the file currently being copied, so that the
         caller can fetch them ahead of time.
 
@@ -238,13 +242,13 @@ class Staging:
         only once that file is opened.
         """
         following = islice(self._missing, 1, 1 + files_max)
-        with storage_errors("store the copy"):
+        with translate_os_errors("store the copy"):
             untouched = takewhile(lambda file: not self._get_partial_path(file).exists(), following)
-            return [MissingRange(file.name, 0, file.size) for file in untouched]
+            return [FileRangeToFetch(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Write the next received bytes of the file that is being copied from another node, as
-        requested by `wanted`. Raises NoRoomError if the disk is full.
+        requested by `next_range_to_fetch`. Raises DiskFullError if the disk is full.
         """
         file = self._missing[0]
         assert self._fd is not None and (name, offset) == (file.name, self._offset), (name, offset)
@@ -254,7 +258,7 @@ class Staging:
                 f"the received data does not match the announced file size of {file.size} bytes",
                 offset=offset,
             )
-        with storage_errors("store the copy"):
+        with translate_os_errors("store the copy"):
             self._offset = write_all(self._files, self._fd, [data], offset)
             self.done_bytes += len(data)
             if self._offset - self._synced >= FSYNC_INTERVAL_BYTES:
@@ -270,12 +274,12 @@ class Staging:
         if fd is not None:
             self._files.close(fd)
 
-    def _get_partial_path(self, file: Piece | IndexFile) -> Path:
-        if isinstance(file, Piece):
-            return self._staged.part(file)
+    def _get_partial_path(self, file: OfferedSegment | OfferedDatabaseFile) -> Path:
+        if isinstance(file, OfferedSegment):
+            return self._staged.partial_segment_path(file)
         return self._staged.state / f"{file.name}{PARTIAL_FILE_SUFFIX}"
 
-    def _open_partial_file(self, file: Piece | IndexFile) -> int:
+    def _open_partial_file(self, file: OfferedSegment | OfferedDatabaseFile) -> int:
         files, path = self._files, self._get_partial_path(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
         # Look for a footer and cut it off, because the sending node's file may have grown since the
@@ -288,7 +292,7 @@ class Staging:
         self.done_bytes += self._offset
         return fd
 
-    def _sync(self, file: Piece | IndexFile, fd: int) -> None:
+    def _sync(self, file: OfferedSegment | OfferedDatabaseFile, fd: int) -> None:
         try:
             self._files.fsync(fd)
         except OSError:
@@ -298,10 +302,10 @@ class Staging:
             raise
         self._synced = self._offset
 
-    def _finish_received_file(self, file: Piece | IndexFile, fd: int) -> None:
+    def _finish_received_file(self, file: OfferedSegment | OfferedDatabaseFile, fd: int) -> None:
         target = self._staged.state / file.name
-        if isinstance(file, Piece):
-            target = self._staged.verified(file)
+        if isinstance(file, OfferedSegment):
+            target = self._staged.verified_segment_path(file)
             try:
                 self._close_segment(file, fd)
             except DamagedCopyError:
@@ -319,7 +323,7 @@ class Staging:
         self._files.sync_directory(target.parent)
         self._missing.popleft()
 
-    def _close_segment(self, piece: Piece, fd: int) -> None:
+    def _close_segment(self, piece: OfferedSegment, fd: int) -> None:
         """Verify every record of a received segment and write its footer, so that no later scan is
         needed.
         """
@@ -330,7 +334,7 @@ class Staging:
         # entry alone is no proof, because a repaired segment is padded with records that have the
         # same index and term as the last entry.
         is_short = index.last_index < last or replay.end < self._find_records_end_offset(piece, fd)
-        if is_short or index.term(last) != self._offer.last_term(piece):
+        if is_short or index.term(last) != self._offer.last_term_of_segment(piece):
             raise DamagedCopyError(
                 piece.name,
                 f"at byte {replay.end}, {replay.fault or f'it ends without entry {last}'}",
@@ -341,7 +345,7 @@ class Staging:
         footer = pack_footer(index, replay.end, replay.previous)
         files.truncate(fd, write_all(files, fd, [footer], replay.end))
 
-    def _find_records_end_offset(self, piece: Piece, fd: int) -> int:
+    def _find_records_end_offset(self, piece: OfferedSegment, fd: int) -> int:
         """Return the offset at which a closed segment's records end, or 0 if that is not recorded
         anywhere.
         """
@@ -352,7 +356,7 @@ class Staging:
         return footer[1] if footer else 0
 
     def _verify_staged_database(self) -> None:
-        state, keep = self._staged.state, set[IndexFile]()
+        state, keep = self._staged.state, set[OfferedDatabaseFile]()
         try:
             database = StateStore.open_for_reading(state)
             try:
@@ -367,7 +371,7 @@ class Staging:
                 database.close()
             keep = set(self._offer.index_files)
         except NewerFormatError as error:
-            raise UnfitOfferError(str(error)) from error
+            raise UnusableDonorError(str(error)) from error
         except (DamagedDatabaseError, CorruptRecordError) as error:
             raise DamagedCopyError(STATE_DIRECTORY, str(error)) from error
         finally:
@@ -378,10 +382,10 @@ class Staging:
             )
 
 
-def discard(data_dir: Path) -> None:
+def remove_staged_copy(data_dir: Path) -> None:
     """Delete the directory in which files copied from another node are collected, unless the
     installation of those files has begun. This call blocks.
     """
     if not (data_dir / PENDING_OPERATIONS_FILE).exists():
-        with storage_errors("remove the copy"):
+        with translate_os_errors("remove the copy"):
             remove_tree(LocalFileSystem(), data_dir / COPY_DIRECTORY)

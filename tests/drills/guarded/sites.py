@@ -67,8 +67,8 @@ class Site:
     _ROUTED_WRITERS = 4
     _WRITE_EVERY = 0.05
     _RIGHTS = (
-        promotion_rights.ALWAYS
-        + promotion_rights.SOMETIMES
+        promotion_rights.REQUIRED_PROMOTION_PRIVILEGES
+        + promotion_rights.OPTIONAL_PROMOTION_PRIVILEGES
         + rejoin_rights.REQUIRED_PRIVILEGES
         + rejoin_rights.OPTIONAL_PRIVILEGES
     )

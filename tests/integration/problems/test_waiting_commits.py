@@ -7,10 +7,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pymysql
 import pytest
 
-from kingbus.cli.common.any_member import AnyMember
+from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.procedures.semi_sync_off import switch_off
 from kingbus.security.secrets import Secret
-from kingbus.servers.server import Account
+from kingbus.servers.server import OperatorAccount
 from tests.support.problem_drills import Operator, drills
 from tests.support.promotions import reconnect
 from tests.support.scenes.semi_sync import new_names, old_names, wait_acknowledging
@@ -141,8 +141,8 @@ def test_semi_sync_can_be_disabled_while_the_raft_leader_steps_down(world: World
         wait_for(lambda: not leader.is_leader(), what="the leader to find itself alone")
 
     with contextlib.ExitStack() as stack:
-        member = AnyMember(stack, leader.admin_url, None)
-        account = Account(ADMIN_USER, Secret(ADMIN_PASSWORD))
+        member = ClusterConnection(stack, leader.admin_url, None)
+        account = OperatorAccount(ADMIN_USER, Secret(ADMIN_PASSWORD))
         notes = switch_off(member, "", account, "", lose_majority)
     assert "until you have repeated this command" in notes[-1]
     assert spelling.of_source(source, "status") == "OFF"

@@ -8,9 +8,9 @@ import trio
 
 from kingbus.daemon.copy.donating import DonorService
 from kingbus.daemon.copy.recipient import Recipient
-from kingbus.daemon.reopening import Reopening
+from kingbus.daemon.reopening import NodeReopenController
 from kingbus.raft.types import Entry
-from kingbus.state.command import SEGMENT_COPY_VERSION, head_bytes
+from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY, head_bytes
 from kingbus.storage.log import LogStore
 from kingbus.storage.packing import Packing
 from kingbus.storage.state_store import StateStore
@@ -28,7 +28,7 @@ class Copies:
     def __init__(self, member: "Member", runner: VirtualRunner) -> None:
         self._member = member
         self._runner = runner
-        self._reopening = Reopening(member.disk.path)
+        self._reopening = NodeReopenController(member.disk.path)
 
     @property
     def wants_reopening(self) -> bool:
@@ -47,7 +47,7 @@ class Copies:
             member.disk.path,
             **parts,
             database=database,
-            lowest_version=lambda: SEGMENT_COPY_VERSION,
+            lowest_version=lambda: MIN_VERSION_FOR_SEGMENT_COPY,
             are_commits_waiting=lambda: True,
         )
         recipient = Recipient(

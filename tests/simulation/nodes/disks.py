@@ -39,7 +39,7 @@ from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 
 SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 1 << 30
-KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
 FORMS = (
     LogEncodingSettings(level=1, key=KEY),
     LogEncodingSettings(level=1),
@@ -334,7 +334,7 @@ class RealDisk(Disk):
     def _database(self, path: Path) -> StateStore:
         store = StateStore.open(path)
         # How many files a copy has must not depend on RocksDB's threads.
-        with store._database._use() as rocks:
+        with store._database._borrow_rocksdb_handle() as rocks:
             rocks.set_options({"disable_auto_compactions": "true"})
             rocks.compact_range(None, None)
         return store

@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapConfig, mark_removed, prepare
+from kingbus.node.bootstrap import BootstrapConfig, mark_removed, prepare_node_start
 from kingbus.node.core import to_raft_conf_state
 from kingbus.node.discovery import ask_cluster, register_discovery_calls
 from kingbus.node.errors import BootstrapError, MemberRemovedError
-from kingbus.node.machine import AppliedBatch, SteadyPathParts
+from kingbus.node.machine import AppliedBatch, FastPathComponents
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
 from kingbus.relay.noting import SpanSummaryBuilder
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import FatalStorageError
 from kingbus.storage.snapshot_files import (
@@ -88,21 +88,23 @@ class WatchedMachine:
     def has_postponed(self) -> bool:
         return self._member.relay.has_postponed
 
-    def do_postponed(self) -> None:
-        self._member.relay.do_postponed()
+    def run_one_postponed_task(self) -> None:
+        self._member.relay.run_one_postponed_task()
 
-    def apply_steady(self, entry: Entry) -> bool:
-        if not self._member.chooses_steady() or not self._member.relay.apply_steady(entry):
+    def try_apply_on_fast_path(self, entry: Entry) -> bool:
+        if not self._member.chooses_steady() or not self._member.relay.try_apply_on_fast_path(
+            entry
+        ):
             return False
         self._check_before([entry])
         self._check_after(AppliedBatch(entries=[entry]))
         return True
 
-    def serve_steady(self) -> None:
-        self._member.relay.serve_steady()
+    def deliver_fast_path_batches(self) -> None:
+        self._member.relay.deliver_fast_path_batches()
 
-    def flush(self) -> None:
-        self._member.relay.flush()
+    def flush_deferred_writes(self) -> None:
+        self._member.relay.flush_deferred_writes()
 
     def has_readers(self) -> bool:
         return self._member.relay.has_readers()
@@ -147,7 +149,7 @@ class Member:
     """See the module; also what the checks of the first layer call a host."""
 
     node: RaftDriver
-    relay: Relays
+    relay: RelayStateMachine
     store: WatchedLog
     transport: WatchedTransport
     database: _Rows
@@ -326,7 +328,7 @@ class Member:
             is_new=self.is_new,
         )
         ask = partial(ask_cluster, dial=dial)
-        prepared = await prepare(
+        prepared = await prepare_node_start(
             config, directory, members=database.members(), runner=runner, ask=ask
         )
         identity = prepared.identity
@@ -336,7 +338,9 @@ class Member:
             partial(disk.open_log, cluster_id=identity.cluster_id, member_id=identity.member_id)
         )
         self.store = store
-        relay = await runner(partial(Relays.load, database=database, log=store, runner=runner))
+        relay = await runner(
+            partial(RelayStateMachine.load, database=database, log=store, runner=runner)
+        )
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
         self._noter = SpanSummaryBuilder(
@@ -348,7 +352,7 @@ class Member:
         store.was_cut = partial(world.note, "cut", self.name)
         self.transport = WatchedTransport(
             member_id=self.id,
-            cluster=prepared.foreseen or prepared.cluster,
+            cluster=prepared.expected_membership or prepared.cluster,
             random=self._rng,
             wall_ns=lambda: int(trio.current_time() * 1e9),
             dial=dial,
@@ -364,9 +368,9 @@ class Member:
             runner=runner,
             settings=world.options.settings(),
             bootstrap=prepared.bootstrap,
-            foreseen=prepared.foreseen,
+            foreseen=prepared.expected_membership,
             snapshots=self.snapshots,
-            steady=SteadyPathParts(WatchedMachine(self), runner),
+            steady=FastPathComponents(WatchedMachine(self), runner),
         )
         self.transport.attach(self.node)
         register_discovery_calls(self.transport, self.node)
@@ -384,7 +388,7 @@ class Member:
             store.abandon()
 
     async def _serve(self, directory: DataDirectory, database: StateStore) -> None:
-        receiver = Receiver(
+        receiver = BinlogReceiver(
             node=self.node,
             relay=self.relay.default,
             identity=Identity(),

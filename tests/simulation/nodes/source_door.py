@@ -94,7 +94,7 @@ class SourceLink:
     async def newest_binlog_end(self) -> tuple[str, int]:
         raise AssertionError("it has GTIDs")
 
-    async def begins_empty(self) -> bool:
+    async def is_oldest_binlog_empty(self) -> bool:
         await self.wait()
         return False
 

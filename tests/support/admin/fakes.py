@@ -14,7 +14,7 @@ from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
-from kingbus.admin.keys.announcements import KeyAnnouncements
+from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import NodeServices, Operations
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
@@ -27,7 +27,7 @@ from kingbus.membership.member import Member, derive_member_id
 from kingbus.metrics import ReceiverMetrics
 from kingbus.mysql.errors import MySQLError
 from kingbus.node.errors import DialBackError, NotLeaderError
-from kingbus.node.lag import Lag
+from kingbus.node.lag import MemberLag
 from kingbus.node.status import CatchUpProgress, NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
 from kingbus.pb.record_pb2 import FileRow
@@ -35,14 +35,14 @@ from kingbus.problems import Problem
 from kingbus.relay.file_content import PastEndError
 from kingbus.replicas.connections import ReplicaStatus
 from kingbus.retention.purger import SeenReplica, UnknownFileError
-from kingbus.security.authority import Lineage, Trust
+from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.candidates import Candidates
-from kingbus.source.choice.decision import Context
-from kingbus.source.choice.fitness import Judgement
-from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.candidates import SourceCandidateChecker
+from kingbus.source.choice.decision import SourceDecisionContext
+from kingbus.source.choice.fitness import PromotionAssessment
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.monitor import SessionState
 from kingbus.source.spare import SpareConnections
@@ -104,9 +104,9 @@ class Applied:
 
 @dataclass
 class FakeLag:
-    value: Lag = field(default_factory=Lag)
+    value: MemberLag = field(default_factory=MemberLag)
 
-    def now(self) -> Lag:
+    def now(self) -> MemberLag:
         return self.value
 
 
@@ -286,7 +286,7 @@ class FakeReceiverStatus:
     commits_are_safe: bool | None = None
 
 
-class FakeComparison(Candidates):
+class FakeComparison(SourceCandidateChecker):
     """If something is `known`, it tells that of the servers that it is asked for; one state a time,
     if it has some more `later`.
     """
@@ -294,13 +294,15 @@ class FakeComparison(Candidates):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self.asked: list[list[str]] = []
-        self.known: list[Judgement] = []
-        self.later: list[list[Judgement]] = []
+        self.known: list[PromotionAssessment] = []
+        self.later: list[list[PromotionAssessment]] = []
 
-    async def compare(self, logins: Iterable[Login], context: Context) -> list[Judgement]:
+    async def rank_failover_candidates(
+        self, logins: Iterable[SourceLoginParameters], context: SourceDecisionContext
+    ) -> list[PromotionAssessment]:
         self.asked.append([each.address for each in logins])
         if not self.known:
-            return await super().compare(logins, context)
+            return await super().rank_failover_candidates(logins, context)
         found = [each for each in self.known if each.address in self.asked[-1]]
         if self.later:
             self.known = self.later.pop(0)
@@ -358,10 +360,10 @@ class FakeReceiver:
         self.records = SourceRecords(
             node=node,
             relay=node,
-            lowest_version=lambda: node.state.lowest_version(node.state.members),
+            lowest_version=lambda: node.state.highest_common_format_version(node.state.members),
         )
         self.attached: set[str] = set()
-        self.inquiry = Inquiry(
+        self.inquiry = SourceExaminer(
             relay=node,
             records=self.records,
             identity=FakeIdentity(),
@@ -463,7 +465,7 @@ class FakePurger:
         return self._attached.get(channel, [])
 
     async def would_cut_off(self, _wanted: str | float, *, channel: int = 0) -> list[SeenReplica]:
-        return [each for each in self.lost if each.need.channel == channel]
+        return [each for each in self.lost if each.retention_need.channel == channel]
 
     @property
     def replicas(self) -> "FakePurger":
@@ -686,8 +688,12 @@ class FakeKeys:
         return self.secret
 
     @property
-    def lineage(self) -> Lineage | None:
-        return Lineage(trust=Trust(secret=self.secret)) if self.secret is not None else None
+    def lineage(self) -> AuthorityLineage | None:
+        return (
+            AuthorityLineage(trust=TrustedAuthorities(secret=self.secret))
+            if self.secret is not None
+            else None
+        )
 
     async def in_use(self) -> bytes:
         return (await self.wait()).key
@@ -703,7 +709,7 @@ class Member1:
     operations: Operations
     purger: FakePurger
     channel: FakeChannel
-    announcements: KeyAnnouncements
+    announcements: KeyAndCertificateAnnouncer
 
 
 class Pair:
@@ -764,11 +770,13 @@ class Pair:
             health=NodeHealth(
                 problems=lambda: self.problems.get(name, ()),
                 measures=lambda: self.measures.get(name),
-                at_rest=lambda: self.at_rest,
+                get_storage_encoding=lambda: self.at_rest,
             ),
-            services=NodeServices(dial_back=self._dial_back, drain=self._drain),
+            services=NodeServices(
+                check_joiner_reachable=self._dial_back, move_replicas_off_member=self._drain
+            ),
         )
-        announcements = KeyAnnouncements(node=node, relays=node)
+        announcements = KeyAndCertificateAnnouncer(node=node, relays=node)
         listener.operations = operations
         self.transport.handlers[node.id] = operations.handle_call
         self.transport.status[node.id] = operations.cluster_status.handle_call

@@ -32,7 +32,9 @@ async def serving(
 ) -> AsyncIterator[Address]:
     """An application behind TLS; stops in the end, and in time."""
     opened, stop = listen(Address(host="127.0.0.1", port=0), what="admin-url"), trio.Event()
-    tls = PortTls(context=lambda: context, revoked=revoked, plain=plain)
+    tls = PortTls(
+        context=lambda: context, get_revoked_certificates=revoked, allows_plain_http=plain
+    )
     app = app or create_metrics_app(_fine)
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:

@@ -12,7 +12,7 @@ from kingbus.admin.http.server import serve_http
 from kingbus.admin.http.tls import PortTls
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import bound_address, listen
-from kingbus.security.authority import Authority
+from kingbus.security.authority import ClusterCertificateAuthority
 from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.secrets import Secret
 from tests.support.admin.fakes import Pair
@@ -31,7 +31,7 @@ class RunningApi:
         self.url = f"http://{bound_address(self._socket)}"
         self._tls = None
         if directory is not None:
-            authority = Authority.of(self.pair.secret)
+            authority = ClusterCertificateAuthority.derive_from_cluster_key(self.pair.secret)
             context = read_certificate_and_key(
                 *issue(directory, authority=authority)
             ).server_context()

@@ -7,10 +7,10 @@ import pytest
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.restore_plan import Plan, plan_restore
+from kingbus.archive.restore_plan import RestorePlan, plan_restore
 from kingbus.archive.restored_log import RestoredLog
 from kingbus.membership.cluster import Cluster
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
@@ -23,9 +23,9 @@ from tests.support.relay_node import RelayNode, run_inline
 SEGMENT_BYTES = 1 << 20
 
 
-def planned(store: MemoryStore, *, room: int = 1 << 30, **asked: str) -> Plan:
+def planned(store: MemoryStore, *, room: int = 1 << 30, **asked: str) -> RestorePlan:
     catalogue = Catalogue(store)
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     return plan_restore(catalogue, room=room, **asked)
 
 
@@ -37,7 +37,7 @@ class Restored:
     def __init__(
         self,
         path: Path,
-        plan: Plan,
+        plan: RestorePlan,
         store: MemoryStore,
         *,
         pause: Callable[[float], object] | None = lambda _: None,
@@ -58,10 +58,10 @@ class Restored:
                     database=self.database,
                     log=self.log,
                 )
-                self.parts = list(made.write(store, pause=pause, renewed=renewed))
+                self.parts = list(made.restore_files(store, pause=pause, renewed=renewed))
                 self.newest = made.newest
                 self.close()
-        relay = Relays.load(database=self.database, log=self.log, runner=run_inline)
+        relay = RelayStateMachine.load(database=self.database, log=self.log, runner=run_inline)
         self.relay = relay.default
 
     def close(self) -> None:

@@ -47,7 +47,7 @@ class Kept:
             leads=lambda: node.leads,
             refresh=node.archiver.refresh,
             read=self._reads,
-            require_own=self.mirror.require_own,
+            require_own=self.mirror.require_list_from_this_cluster,
             keep=keep,
             clock=lambda: NOW,
         )
@@ -64,4 +64,4 @@ class Kept:
 async def kept_archive() -> Kept:
     node, _ = await archive()
     await node.archiver.refresh()
-    return Kept(node, RetentionLimits(seconds=13.5 * DAY))
+    return Kept(node, RetentionLimits(age_seconds_max=13.5 * DAY))

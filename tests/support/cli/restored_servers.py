@@ -12,5 +12,5 @@ RESTORED = TargetStatus(
     server_id=7,
     server_uuid=OWN,
     executed=GtidSet.parse(f"{SOURCE}:1-6"),
-    tables=3,
+    user_table_count=3,
 )

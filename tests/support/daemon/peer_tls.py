@@ -10,15 +10,15 @@ import trio
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import Cluster
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.security.authority import MEMBER_ROLE, Identity
+from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import SilentEvents, Timings
 from kingbus.transport.transport import Transport
 from tests.support.memory_node import eventually
 
-KEY = ClusterSecret.of(b"k" * 32)
-OTHER_KEY = ClusterSecret.of(b"o" * 32)
+KEY = ClusterSecret.from_key_bytes(b"k" * 32)
+OTHER_KEY = ClusterSecret.from_key_bytes(b"o" * 32)
 TIMINGS = Timings(dial=2, hello=3, read=2, write=2, probe=0.1, back_off_max=0.1)
 
 
@@ -43,7 +43,9 @@ class Member:
         self.secret = secret
         security = None
         if secret != "plain":
-            identity = Identity(cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER_ROLE)
+            identity = MemberCertificateIdentity(
+                cluster_id=cluster.cluster_id, member_id=self.id, role=MEMBER_ROLE
+            )
             security = PeerTls(
                 identity,
                 secret=lambda: self.secret,

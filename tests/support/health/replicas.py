@@ -28,4 +28,9 @@ def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStat
 
 def seen(uuid: str, seconds: float | None, *, is_cut_off: bool = False) -> SeenReplica:
     need = ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=5, host=f"host-of-{uuid}")
-    return SeenReplica(need=need, bytes_left=1, seconds_left=seconds, is_cut_off=is_cut_off)
+    return SeenReplica(
+        retention_need=need,
+        bytes_until_file_purged=1,
+        seconds_until_file_purged=seconds,
+        needs_purged_file=is_cut_off,
+    )

@@ -8,14 +8,14 @@ from kingbus.mysql.errors import (
 from kingbus.mysql.messages import HandshakeResponse
 from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.server import (
-    CheckPassword,
+    ConnectionPhase,
     LoginAccepted,
     LoginRefused,
     LoginRequest,
-    Phase,
-    Send,
+    NoEventReason,
+    PasswordCheckRequest,
+    SendToClient,
     ServerConnection,
-    Wait,
 )
 from tests.support.scrambles import sha2_scramble
 
@@ -56,21 +56,21 @@ def login(conn: ServerConnection, account: auth.Account, *payloads: bytes) -> tu
     while True:
         event = conn.next_event()
         match event:
-            case Wait.NEED_DATA if pending and conn.phase is not Phase.COMMAND:
+            case NoEventReason.NEED_DATA if pending and conn.phase is not ConnectionPhase.COMMAND:
                 conn.receive_data(packet(pending.pop(0), sequence))
                 continue
-            case Wait():
+            case NoEventReason():
                 return events, sent
             case LoginRequest():
                 conn.set_account(account)
-            case CheckPassword(password=password):
+            case PasswordCheckRequest(password=password):
                 verifier = account.verifier or VERIFIER
                 conn.password_checked(matches=verifier.check_password(password))
             case LoginAccepted():
                 sent.append(conn.accept_login())
             case LoginRefused(using_password=using):
                 sent.append(conn.send_error(access_denied("repl", "h", using_password=using)))
-            case Send(data=data):
+            case SendToClient(data=data):
                 sent.append(data)
                 sequence = data[3] + 1
         events.append(type(event))
@@ -79,5 +79,5 @@ def login(conn: ServerConnection, account: auth.Account, *payloads: bytes) -> tu
 def logged_in(flags: Capability = FLAGS) -> ServerConnection:
     conn = connection()
     login(conn, CACHED, answer(sha2_scramble(PASSWORD, SALT), flags=flags))
-    assert conn.phase is Phase.COMMAND
+    assert conn.phase is ConnectionPhase.COMMAND
     return conn

@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
-from kingbus.node.machine import SteadyPathParts
+from kingbus.node.machine import FastPathComponents
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.raft.types import (
     HardState,
@@ -110,7 +110,7 @@ class Bench:
                 heartbeat_seconds=0.1, election_seconds=ELECTION_SECONDS, **settings
             ),
             foreseen=foreseen,
-            steady=SteadyPathParts(self.machine, writer) if writer else None,
+            steady=FastPathComponents(self.machine, writer) if writer else None,
             room=room,
         )
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.search.search import Search
+from kingbus.search.search import TransactionSearch
 from tests.support.changes import START
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 
@@ -12,7 +12,9 @@ from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 async def found(
     log: ReadableBinlog, limit: int = 1000, **conditions: object
 ) -> list[FoundTransaction]:
-    looking = Search(log, SearchCriteria(**conditions), limit=limit, follows_renames=True)  # type: ignore[arg-type]
+    looking = TransactionSearch(
+        log, SearchCriteria(**conditions), limit=limit, follows_renames=True
+    )  # type: ignore[arg-type]
     every: list[FoundTransaction] = []
     while (part := await looking.step()) is not None:
         every += part

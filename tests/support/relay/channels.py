@@ -31,7 +31,7 @@ class Inert:
 
 async def transferred(old: Inert, new: Inert) -> int:
     """Start the second node from the first one's snapshot and log; returns the snapshot's index."""
-    index, state = old.snapshots.make()
+    index, state = old.snapshots.make_snapshot()
     snapshot = Snapshot(
         index=index,
         term=1,
@@ -39,7 +39,7 @@ async def transferred(old: Inert, new: Inert) -> int:
         data=pack_snapshot(Members(cluster_id=1, index=index), state),
         conf_index=index,
     )
-    new.snapshots.check(snapshot)
+    new.snapshots.check_snapshot(snapshot)
     await new.snapshots.begin(snapshot)
     new.node.log.entries = old.node.log.entries
     new.node.log.first = index + 1
@@ -55,7 +55,7 @@ def assert_no_trace(node: RelayNode) -> None:
     assert set(node.machine.channels) == {0, *state.channels.values()}
     assert set(database.named_channels()) <= set(state.channels.values())
     for number in range(1, state.highest_channel_number + 1):
-        if state.is_removed(number):
+        if state.is_channel_removed(number):
             assert not database.file_rows(number)
             assert not database.batch_rows(number, 0, 1)
             assert database.start(number, 1) is None

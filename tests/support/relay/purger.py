@@ -11,12 +11,12 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.protocols import Channel
 from kingbus.retention.purger import Purger
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.retention import Policy, Usage, compute_database_budget
+from kingbus.state.changes import ReadableBinlogEnd
+from kingbus.state.retention import NodeDiskUsage, RetentionPolicy, compute_database_budget
 from tests.support.relay_logs import binlog
 from tests.support.solo_node import SoloNode
 
-UNLIMITED = Policy()
+UNLIMITED = RetentionPolicy()
 
 
 @dataclass
@@ -27,10 +27,10 @@ class FixedDisk:
     reserve: int = 1 << 30
     measured: int = 0
 
-    def usage(self) -> Usage:
+    def usage(self) -> NodeDiskUsage:
         last = len(self.node.held.log.entries)
-        return Usage(
-            starts=range(1, last + 1),
+        return NodeDiskUsage(
+            segment_first_indexes=range(1, last + 1),
             sizes=[100] * last,
             segment_bytes=100,
             reserve_bytes=self.reserve,
@@ -82,10 +82,10 @@ class DefaultChannel:
     def end_dumps_in_purged_files(self) -> None:
         self._rig.overtaken.append(lambda file: self.state.find_file_by_name(file) is not None)
 
-    async def wait_for_new_events(self, visible: VisibleEnd, /) -> None:
+    async def wait_for_new_events(self, visible: ReadableBinlogEnd, /) -> None:
         await self._rig.node.relay.wait_for_new_events(visible)
 
-    async def description(self, _file: FileRow, /) -> bytes:
+    async def read_format_description(self, _file: FileRow, /) -> bytes:
         await trio.lowlevel.checkpoint()
         return b""
 
@@ -93,7 +93,9 @@ class DefaultChannel:
 class Rig:
     """Four files of four transactions each, in a log of one segment for each entry."""
 
-    def __init__(self, *, policy: Policy = UNLIMITED, others: tuple[int, ...] = ()) -> None:
+    def __init__(
+        self, *, policy: RetentionPolicy = UNLIMITED, others: tuple[int, ...] = ()
+    ) -> None:
         self.node = SoloNode()
         self.node.held.received_time = 1000
         self.node.held.hold(

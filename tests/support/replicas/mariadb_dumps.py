@@ -3,8 +3,8 @@
 from typing import Any
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.ingest import BinlogStreamParser
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state.command import encode
@@ -23,7 +23,7 @@ def holding(*files: MariaDBFile, batch_bytes: int = 300, start: str = "") -> Rel
         start_set=GtidSet.parse(start).encode(),
     )
     node.command(Command(receiver_session=wanted))
-    stream = IngestStream(node.relay.state.resume_point(), batch_bytes=batch_bytes)
+    stream = BinlogStreamParser(node.relay.state.resume_point(), batch_bytes=batch_bytes)
     events = [event for file in files for event in file.sent_from(4)]
     for packet in packets_of(events):
         stream.receive(packet)
@@ -39,7 +39,7 @@ def at(position: str, **more: Any) -> DumpRequest:
     """As a MariaDB replica that follows GTIDs asks."""
     known = {"mariadb_capability": 4, "wants_annotations": True}
     request = {"checksum": "CRC32", "non_blocking": True, **known, **more}
-    return DumpRequest(kind="gtid", gtid_set=Position.parse(position), **request)
+    return DumpRequest(kind="gtid", gtid_set=MariadbGtidPosition.parse(position), **request)
 
 
 KNOWS_ALL = {"mariadb_capability": 4, "wants_annotations": True}

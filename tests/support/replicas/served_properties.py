@@ -16,17 +16,17 @@ from kingbus.mysql.errors import (
 from kingbus.mysql.resultset import Value
 from kingbus.relay.log_end import LogEnd
 from kingbus.sql.admin_statements import UserStatement
-from kingbus.sql.administration import Note, SourceChange
+from kingbus.sql.administration import SourceChange, SqlWarningNote
 from kingbus.sql.queries import BinlogEventRow, ProcessRow, RegisteredReplica, Session
-from kingbus.sql.replica_status import ReceiverRow
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.source_list import ReplicaFailoverNode
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 
 
 def listed(name: str, rights: Collection[str], host: str = "%", **more: Any) -> ServerUser:
     """A user that is only shown."""
-    nobody = auth.Verifier(salt=b"", digest=b"", native=None)
+    nobody = auth.Verifier(salt=b"", scrypt_digest=b"", native=None)
     return ServerUser(
         name=name, verifier=nobody, rights=frozenset(rights), host=parse_account_host(host), **more
     )
@@ -49,7 +49,7 @@ class MemoryAdministration:
             raise receiver_running_error()
         self.asked.append(change)
 
-    def of_channel(self, name: str) -> "MemoryAdministration | None":
+    def for_channel(self, name: str) -> "MemoryAdministration | None":
         return self.named.get(name)
 
     async def start_receiver(self) -> bool:
@@ -67,13 +67,13 @@ class MemoryAdministration:
         self.asked.append(order)
         return self.left_out
 
-    async def note_filtered(self, server_uuid: str, user: str) -> None:
+    async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         self.asked.append(f"filtered {server_uuid} {user}")
 
-    async def catch_up(self) -> None:
+    async def wait_for_latest_users(self) -> None:
         pass
 
-    async def note(
+    async def write_audit_log_entry(
         self, change: str, *, by: object, refusal: str, names_channel: bool = False
     ) -> None:
         self.noted.append((change, refusal))
@@ -101,21 +101,21 @@ class MemorySource:
     files: list[tuple[str, int]] = field(
         default_factory=lambda: [("binlog.000002", 181), ("binlog.000003", 774)]
     )
-    source: ReceiverRow | None = None
+    source: ReplicaStatusValues | None = None
     known: dict[str, Value] = field(default_factory=dict)
     purges: list[str | float | None] = field(default_factory=list)
     administration: MemoryAdministration = field(default_factory=MemoryAdministration)
     name: str = ""
     named: dict[str, "MemorySource"] = field(default_factory=dict)
 
-    nodes: list[SourceNode] = field(default_factory=list)
+    nodes: list[ReplicaFailoverNode] = field(default_factory=list)
     group_name: str = "aaaaaaaa-0000-5000-8000-00000000000a"
 
     @property
     def channel_name(self) -> str:
         return self.name
 
-    def source_nodes(self) -> Sequence[SourceNode]:
+    def source_nodes(self) -> Sequence[ReplicaFailoverNode]:
         return self.nodes
 
     def preferred_node_for_replica(self, replica: str) -> str:
@@ -152,7 +152,7 @@ class MemorySource:
     def visible_position(self) -> tuple[str, int] | None:
         return self.files[-1] if self.files else None
 
-    async def receiver(self) -> ReceiverRow | None:
+    async def receiver(self) -> ReplicaStatusValues | None:
         return self.source
 
     def bytes_until_purge(self, file: str) -> int | None:
@@ -163,7 +163,9 @@ class MemorySource:
             self, executed=str(end.executed), files=[(end.file, end.position)], semi_sync=False
         )
 
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
+    async def purge_binlogs(
+        self, *, to: str = "", before: float | None = None
+    ) -> Sequence[SqlWarningNote]:
         if to and to not in [name for name, _ in self.files]:
             raise unknown_log_file()
         self.purges.append(to or before)

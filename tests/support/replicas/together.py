@@ -11,7 +11,7 @@ from tests.support.relay_node import Replica
 class Together(Replica):
     """A replica whose socket takes at once as many bytes as `room` says, and the rest later."""
 
-    sends_at_once = True
+    can_send_nowait = True
 
     def __init__(self, request: DumpRequest, room: Callable[[], int] = lambda: 1 << 30) -> None:
         super().__init__(request)
@@ -22,7 +22,7 @@ class Together(Replica):
         self.room = room
         self._rest = b""
 
-    def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool:
+    def send_nowait(self, buffer: bytes | bytearray | memoryview) -> bool:
         assert not self._rest, "the rest comes first"
         self.at_once += 1
         taken = min(self.room(), len(buffer))
@@ -31,7 +31,7 @@ class Together(Replica):
         self._rest = bytes(buffer[taken:])
         return not self._rest
 
-    async def send_rest(self) -> None:
+    async def send_remaining_bytes(self) -> None:
         with trio.CancelScope(shield=True):
             await self.drained.wait()
         self.raw += self._rest

@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.solo_node import SoloNode
 from tests.support.workload import MIB
@@ -24,7 +24,7 @@ class Pull:
     def __init__(self):
         self.node = SoloNode()
         self.key = ClusterSecret.generate()
-        self.receiver = Receiver(
+        self.receiver = BinlogReceiver(
             node=self.node,
             relay=self.node.relay,
             identity=ClusterIdentity(1234, lambda: self.node.state),

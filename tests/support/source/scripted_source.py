@@ -24,7 +24,7 @@ from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, ClusterSecret
 from kingbus.source.monitor.monitor import PollIntervals
-from kingbus.source.receiver import Receiver, Timings
+from kingbus.source.receiver import BinlogReceiver, ReceiverTimings
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.solo_node import SoloNode
@@ -34,15 +34,22 @@ A = bytes(range(16))
 A_TEXT = "00010203-0405-0607-0809-0a0b0c0d0e0f"
 SOURCE_UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 RSA_KEY = auth.PrivateKey.generate()
-SHORT = Timings(
-    retry_min=0.02,
-    retry_max=0.05,
-    operator_retry=0.1,
-    fatal_retry_max=0.2,
-    full_retry=0.02,
-    full_wait=0.1,
-    silent=60,
-    pace=PollIntervals(source=0.5, others=0.3, troubled=0.02, refused=0.1, doubt=30, lost=60),
+SHORT = ReceiverTimings(
+    retry_delay_min_seconds=0.02,
+    retry_delay_max_seconds=0.05,
+    error_retry_delay_seconds=0.1,
+    fatal_retry_delay_max_seconds=0.2,
+    disk_full_retry_seconds=0.02,
+    disk_full_wait_seconds=0.1,
+    source_silence_seconds=60,
+    poll_intervals=PollIntervals(
+        source=0.5,
+        other_servers_seconds=0.3,
+        unhealthy_source_seconds=0.02,
+        refused=0.1,
+        doubtful_after_seconds=30,
+        lost=60,
+    ),
 )
 DDL = [(2, query(b"CREATE TABLE t (a INT)"))]
 
@@ -138,7 +145,7 @@ class Pull:
         self.node = SoloNode()
         self.key = ClusterSecret.generate()
         self.identity = ClusterIdentity(1234, lambda: self.node.state)
-        self.receiver = Receiver(
+        self.receiver = BinlogReceiver(
             node=self.node,
             relay=self.node.relay,
             identity=self.identity,

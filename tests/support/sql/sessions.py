@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.queries import ProcessRow, Session, answer
+from kingbus.sql.queries import ProcessRow, Session, execute_sql_statement
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
 
 NOW = 1795187460.25
@@ -21,7 +21,7 @@ def session(source: MemorySource | None = None, rights: str = "replication") -> 
 
 
 async def ask(sql: str, on: Session | None = None, connections=None) -> list[list] | None:
-    result = await answer(
+    result = await execute_sql_statement(
         sql, session=on or session(), connections=connections or MemoryConnections()
     )
     return None if result is None else [list(row) for row in result.rows]

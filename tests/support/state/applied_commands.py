@@ -8,7 +8,7 @@ from kingbus.pb.command_pb2 import (
     EventBatch,
 )
 from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.state.changes import Changes
+from kingbus.state.changes import CommandResult
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import (
     UUID_A,
@@ -31,15 +31,15 @@ class Applied:
         self.file_rows: dict[int, FileRow] = {}
         self.entries: dict[int, tuple[EventBatch, bytes]] = {}
 
-    def apply(self, command: Command, packets: bytes = b"") -> Changes:
+    def apply(self, command: Command, packets: bytes = b"") -> CommandResult:
         index = self.state.index + 1
         before = self.state.digest()
         changes = self.state.apply(index, command, packet_bytes=len(packets))
-        if changes.truncated_batch is not None:
-            at, row = changes.truncated_batch
+        if changes.truncated_batch_row is not None:
+            at, row = changes.truncated_batch_row
             assert at in self.rows
             self.rows[at] = row
-        for at in changes.deleted_batches:
+        for at in changes.deleted_batch_indexes:
             self.rows.pop(at, None)
         for file_row in changes.file_rows:
             self.file_rows[file_row.ordinal] = file_row
@@ -49,7 +49,7 @@ class Applied:
                 EventBatch.FromString(command.event_batch.SerializeToString()),
                 packets,
             )
-        if not changes.accepted:
+        if not changes.is_accepted:
             assert changes.reason
             assert changes.batch_row is None
             record = self.state.to_record()
@@ -57,19 +57,19 @@ class Applied:
             assert RelayState.from_record(record, self.file_rows.values()).digest() == before
         # A second time, and later still, it is nothing.
         digest = self.state.digest()
-        assert not self.state.apply(index, command).accepted
+        assert not self.state.apply(index, command).is_accepted
         assert self.state.digest() == digest
         return changes
 
     def batch(
         self, cutter: Cutter, file: BinlogFile, packets: Sequence[Packet], **more: int
-    ) -> Changes:
+    ) -> CommandResult:
         meta, raw = cutter.cut(file, packets, **more)
         return self.apply(batch_command(meta), raw)
 
     def session(self, **options: object) -> Cutter:
         changes = self.apply(session_command(**options))
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
         return Cutter(session=changes.index, epoch=self.state.epoch)
 
     def visible(self, ordinal: int) -> bytes:
@@ -108,7 +108,7 @@ def opened(transactions: int = 3) -> tuple[Applied, BinlogFile, list[Packet], Cu
         file.transaction(number)
     packets = packets_of(file.events)
     cutter = applied.session()
-    assert applied.batch(cutter, file, packets[:2]).accepted
+    assert applied.batch(cutter, file, packets[:2]).is_accepted
     return applied, file, packets[2:], cutter
 
 
@@ -119,5 +119,5 @@ def gap(text: str) -> Command:
 def held_whole() -> Applied:
     """Transactions 1-3 of a."""
     applied, file, packets, cutter = opened(3)
-    assert applied.batch(cutter, file, packets).accepted
+    assert applied.batch(cutter, file, packets).is_accepted
     return applied

@@ -7,7 +7,7 @@ from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey
 
 NO_LIMIT = 1 << 62
-KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
 FORMS = (
     PLAIN_LOG_ENCODING,
     LogEncodingSettings(level=1),

@@ -22,18 +22,18 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
 ) -> None:
     """An IPv6 client can take another address for each guess."""
     logins = FailedLogins()
-    assert [logins.failed(guesser) for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
+    assert [logins.record_failure_get_delay(guesser) for _ in range(UNDELAYED_LOGIN_FAILURES)] == [
         0.0
     ] * UNDELAYED_LOGIN_FAILURES
-    assert logins.failed(same) > 0
-    assert logins.failed(other) == 0
-    assert logins.succeeded(same) > 0
-    assert logins.succeeded(same) == 0
+    assert logins.record_failure_get_delay(same) > 0
+    assert logins.record_failure_get_delay(other) == 0
+    assert logins.record_success_get_delay(same) > 0
+    assert logins.record_success_get_delay(same) == 0
 
 
 def test_failed_login_counts_as_a_repeat_only_for_the_same_host_user_and_process() -> None:
     logins = FailedLogins()
-    logins.note_refused_tool("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
+    logins.remember_refused_process("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
     assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
     assert not logins.repeats_refused_login("10.0.0.2", "dba", "pt-heartbeat 7", now=1)
     assert not logins.repeats_refused_login("10.0.0.1", "ana", "pt-heartbeat 7", now=1)
@@ -46,6 +46,6 @@ def test_failed_login_counts_as_a_repeat_only_for_the_same_host_user_and_process
 def test_failed_login_cache_evicts_its_oldest_entry_when_full() -> None:
     logins = FailedLogins()
     for pid in range(FAILED_LOGIN_HOSTS_MAX + 1):
-        logins.note_refused_tool("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)
+        logins.remember_refused_process("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)
     assert not logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 0", now=0)
     assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 1", now=0)

@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 import trio.testing
 
-from kingbus.archive.verify import accepted_gaps, find_catalogue_faults
+from kingbus.archive.verify import find_catalogue_faults, list_accepted_gaps
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import plan_recovery
 from kingbus.relay.check import check_state
 from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
-from kingbus.search.limits import SearchWarningCode, joined
+from kingbus.search.limits import SearchWarningCode, join_search_warnings
 from kingbus.search.question import SearchRequest, warn_outside_log
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.command import encode
@@ -139,7 +139,7 @@ def go_on_with(node: RelayNode, file: MariaDBFile) -> None:
     session = ReceiverSession(epoch=2, source_uuid="mariadb-server-2", flavor="mariadb")
     session.source_address = "b:3306"
     node.command(Command(receiver_session=session))
-    stream = IngestStream(node.relay.state.resume_point())
+    stream = BinlogStreamParser(node.relay.state.resume_point())
     for packet in packets_of(list(file.sent_from(4))):
         stream.receive(packet)
     for batch in stream.take(idle=True):
@@ -177,7 +177,7 @@ async def test_archive_stores_all_binlogs_and_records_the_accepted_gap(tmp_path:
     for _ in ("in pieces", "as a whole"):
         await read.archiver.refresh()
         assert not list(find_catalogue_faults(read.catalogue))
-        assert accepted_gaps(read.catalogue.files()) == [(AFTER, str(gtids(GAP)))]
+        assert list_accepted_gaps(read.catalogue.files()) == [(AFTER, str(gtids(GAP)))]
         await archive.archive_all()
     restored = Restored(tmp_path / "data", planned(archive.store, first=AFTER), archive.store)
     assert restored.relay.state.files[0].served_name == AFTER
@@ -214,7 +214,7 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
         ({"from": "2024-01-01 00:00:00"}, False),
     ):
         limits = await warn_outside_log(log, SearchRequest(given, limit=9))
-        told = joined(limits)
+        told = join_search_warnings(limits)
         assert told == limits[SearchWarningCode.GAP]
         assert (
             derive_search_warning_codes({"warning": told}) == {SearchWarningCode.GAP}

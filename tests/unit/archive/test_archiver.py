@@ -13,7 +13,7 @@ import zstandard
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.errors import ConflictError, DamagedError, StoreError
+from kingbus.archive.errors import ConflictError, DamagedObjectError, StoreError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FILE_MAGIC
 from tests.support.archive.files import archived, files_of
@@ -36,7 +36,7 @@ async def test_closed_binlog_files_are_archived_byte_for_byte() -> None:
     for file in files[:2]:
         assert node.store.objects[f"files/{file.name}"] == FILE_MAGIC + file.bytes()
     status = node.archiver.status()
-    assert (status.files, status.files_behind, status.newest) == (2, 0, "binlog.000002")
+    assert (status.files, status.files_behind, status.newest_file_name) == (2, 0, "binlog.000002")
 
 
 async def test_catalogue_entry_records_name_size_checksum_and_gtids_of_its_binlog() -> None:
@@ -103,8 +103,8 @@ async def test_compressed_archive_files_can_be_unpacked_without_kingbus(
     reader = zstandard.ZstdDecompressor().stream_reader(stored, read_across_frames=True)
     assert reader.read() == content
     file = node.catalogue.files()[0]
-    assert len(file.chunks) > 3
-    read = [file.chunk(node.store, at) for at in range(len(file.chunks))]
+    assert len(file.stored_chunk_sizes) > 3
+    read = [file.read_chunk(node.store, at) for at in range(len(file.stored_chunk_sizes))]
     assert b"".join(read) == content
 
 
@@ -130,7 +130,7 @@ async def test_archiving_resumes_consistently_after_a_store_outage_at_any_point(
         file.name for file in files[:2]
     ]
     for file, source in zip(again.catalogue.files(), files, strict=False):
-        read = [file.chunk(node.store, at) for at in range(len(file.chunks))]
+        read = [file.read_chunk(node.store, at) for at in range(len(file.stored_chunk_sizes))]
         assert b"".join(read) == FILE_MAGIC + source.bytes()
     for key, before in parts.items():
         assert node.store.objects[key].startswith(b"".join(before))
@@ -203,7 +203,7 @@ async def test_old_and_new_leader_archiving_the_same_binlog_upload_it_only_once(
     await node.archive_all()
     before = dict(node.store.objects)
     # It has not seen the entry when it begins.
-    await other.archiver._archive(node.node.relay.state.files[0])
+    await other.archiver._upload_binlog_file(node.node.relay.state.files[0])
     assert node.store.objects == before
     assert len(other.catalogue) == 1
 
@@ -261,12 +261,12 @@ async def test_damaged_catalogue_entry_is_reported_and_not_used() -> None:
     other = ArchivedNode(node.node, store=node.store)
     await other.archiver.refresh()
     assert [file.row.ordinal for file in other.catalogue.files()] == [2]
-    (told,) = other.archiver.status().damaged
+    (told,) = other.archiver.status().damage_messages
     assert key in told
     node.store.objects[key] = whole
     await other.archiver.refresh()
     assert [file.row.ordinal for file in other.catalogue.files()] == [1, 2]
-    assert other.archiver.status().damaged == []
+    assert other.archiver.status().damage_messages == []
 
 
 @pytest.mark.parametrize(
@@ -287,7 +287,7 @@ async def test_malformed_catalogue_entries_are_rejected(change: dict[str, object
     node, _ = archived()
     await node.archive_all()
     entry = json.loads(node.store.objects["catalogue/0000000001-binlog.000001.json"])
-    with pytest.raises(DamagedError, match="the key"):
+    with pytest.raises(DamagedObjectError, match="the key"):
         ArchivedFile.decode(json.dumps(entry | change).encode(), "the key")
 
 
@@ -333,7 +333,7 @@ async def test_archiver_retries_while_the_object_store_is_unavailable(
         await trio.sleep(300)
         status = node.archiver.status()
         assert "away" in status.error
-        assert 8 <= status.errors <= 24  # closed files and the open one
+        assert 8 <= status.error_count <= 24  # closed files and the open one
         assert status.last_success is None
         node.store.calls_left = 1 << 30
         await trio.sleep(100)
@@ -347,4 +347,4 @@ def test_archive_status_contains_no_secrets() -> None:
     """What a store is called is shown."""
     node, _ = archived()
     assert isinstance(node.archiver, Archiver)
-    assert node.archiver.status().target == MemoryStore.shown
+    assert node.archiver.status().store_location == MemoryStore.display_location

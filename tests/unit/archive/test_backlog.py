@@ -14,7 +14,9 @@ async def test_archiver_does_not_recompute_the_backlog_for_every_uploaded_file(
     autojump_clock: object,
 ) -> None:
     node, _ = archived(count=61)
-    node.archiver.behind = behind = Mock(wraps=node.archiver.behind)
+    node.archiver.unarchived_closed_files = behind = Mock(
+        wraps=node.archiver.unarchived_closed_files
+    )
     node.catalogue.load = load = Mock(wraps=node.catalogue.load)
     with trio.move_on_after(0.5):
         await node.archiver.run()

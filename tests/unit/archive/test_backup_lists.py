@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.archive.backup_lists import UNKNOWN_BACKUPS_NAME, BackupList, find_backup_list_keys
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.restore_plan import Plan, plan_restore
+from kingbus.archive.restore_plan import RestorePlan, plan_restore
 from kingbus.archive.verify import find_catalogue_faults
 from kingbus.pb.command_pb2 import (
     BackupNote,
@@ -17,7 +17,7 @@ from kingbus.pb.command_pb2 import (
     SourceConfig,
 )
 from kingbus.state.backups import Backup
-from kingbus.state.choice import choice_for_config, implied_choice
+from kingbus.state.choice import derive_source_record, update_source_for_new_config
 from tests.support.archive.restore import Restored
 from tests.support.archive.retention import Kept, kept_archive
 from tests.support.relay_logs import gtids
@@ -28,16 +28,16 @@ def note(kept: Kept, name: str, *, forgotten: bool = False) -> None:
     kept.node.node.command(Command(backup_note=told))
 
 
-def planned(kept: Kept) -> Plan:
+def planned(kept: Kept) -> RestorePlan:
     return plan_restore(kept.node.catalogue, room=1 << 30)
 
 
 async def test_archive_restore_recovers_the_recorded_backups(tmp_path: Path) -> None:
     kept = await kept_archive()
-    await kept.mirror.refresh()
+    await kept.mirror.sync_list_if_due()
     assert not planned(kept).backups
     note(kept, "monthly")
-    assert await kept.mirror.changed() == ""
+    assert await kept.mirror.sync_list_after_change() == ""
     assert len(find_backup_list_keys(kept.node.store)) == 1
     assert not list(find_catalogue_faults(kept.node.catalogue))
     restored = Restored(tmp_path, planned(kept), kept.node.store)
@@ -54,8 +54,8 @@ async def test_archive_restore_recovers_the_list_of_filtered_replicas(tmp_path: 
     ]
     for number, some in enumerate((filtered[:1], [], filtered), 1):
         kept.node.node.command(Command(source_choice=SourceChoice(number=number, filtered=some)))
-        await kept.mirror.refresh()
-        assert planned(kept).filtered == tuple(some)
+        await kept.mirror.sync_list_if_due()
+        assert planned(kept).filtered_replicas == tuple(some)
     restored = Restored(tmp_path, planned(kept), kept.node.store)
     restored.close()
     restored.directory.close()
@@ -64,9 +64,9 @@ async def test_archive_restore_recovers_the_list_of_filtered_replicas(tmp_path: 
 
 async def test_restore_plan_marks_filtered_replicas_unknown_only_if_the_list_is_damaged() -> None:
     kept = await kept_archive()
-    assert planned(kept).filtered == ()  # as version 0.2.0 leaves it
+    assert planned(kept).filtered_replicas == ()  # as version 0.2.0 leaves it
     kept.node.store.put("backups/0000000001.json", b"damaged")
-    assert planned(kept).filtered is None
+    assert planned(kept).filtered_replicas is None
 
 
 @pytest.mark.parametrize("address", ["former:1", "other:1"])
@@ -74,10 +74,10 @@ def test_filtered_replicas_do_not_affect_the_first_source_after_a_restore(addres
     """Another server at the former address must not count as named by the operator."""
     source = ReceiverSession(source_address="former:1", source_uuid="a")
     config, filtered = SourceConfig(addresses=[address]), [FilteredReplica(user="shop")]
-    expected = implied_choice(config, source, has_session=False)
+    expected = derive_source_record(config, source, has_session=False)
     expected.MergeFrom(SourceChoice(number=2, filtered=filtered))
     restored = SourceChoice(number=1, filtered=filtered)
-    assert choice_for_config(restored, gtids("a:1"), None, config, source) == expected
+    assert update_source_for_new_config(restored, gtids("a:1"), None, config, source) == expected
 
 
 async def test_forgotten_backup_is_not_restored_even_if_the_store_denies_deletes(
@@ -90,18 +90,18 @@ async def test_forgotten_backup_is_not_restored_even_if_the_store_denies_deletes
     monkeypatch.setattr(kept.node.store, "delete", refuse)
     for forgotten in (False, True):
         note(kept, "monthly", forgotten=forgotten)
-        assert await kept.mirror.changed() == ""
+        assert await kept.mirror.sync_list_after_change() == ""
     assert not planned(kept).backups
 
 
 async def test_backup_list_is_uploaded_to_the_archive_after_an_object_store_outage_ends() -> None:
     kept = await kept_archive()
-    await kept.mirror.refresh()
+    await kept.mirror.sync_list_if_due()
     kept.node.store.calls_left = 0
     note(kept, "monthly")
-    assert "the store is away" in await kept.mirror.changed()
+    assert "the store is away" in await kept.mirror.sync_list_after_change()
     kept.node.store.calls_left = 1000
-    await kept.mirror.refresh()
+    await kept.mirror.sync_list_if_due()
     assert set(planned(kept).backups) == {"monthly"}
 
 
@@ -111,10 +111,10 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     note(kept, "monthly")
     assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME}
     newest, kept.version = kept.version, 10
-    await kept.mirror.refresh()
+    await kept.mirror.sync_list_if_due()
     assert set(planned(kept).backups) == {UNKNOWN_BACKUPS_NAME, "monthly"}
     kept.version = newest
-    await kept.mirror.refresh()
+    await kept.mirror.sync_list_if_due()
     assert set(planned(kept).backups) == {"monthly"}
     objects, (key,) = kept.node.store.objects, find_backup_list_keys(kept.node.store)
     objects[key] = objects[key].replace(b":1-5", b":1-9")
@@ -143,20 +143,25 @@ async def test_backup_list_written_late_by_the_former_leader_is_replaced(
 
     def overtaken(key: str, data: bytes) -> None:
         monkeypatch.setattr(store, "put", put)
-        put(key, BackupList(backups={}, identity=identity, is_kept_current=True).encode())
+        put(
+            key,
+            BackupList(
+                backups={}, writer_cluster_identity=identity, all_members_update_list=True
+            ).encode(),
+        )
         put(key, data)
 
     monkeypatch.setattr(store, "put", overtaken)
     note(kept, "monthly")
-    assert await kept.mirror.changed() == ""
+    assert await kept.mirror.sync_list_after_change() == ""
     assert set(planned(kept).backups) == {"monthly"}
 
 
 async def test_backup_list_of_another_cluster_raises_conflict_error_and_blocks_deletion() -> None:
     kept = await kept_archive()
-    foreign = BackupList(backups={}, identity=7, is_kept_current=True)
+    foreign = BackupList(backups={}, writer_cluster_identity=7, all_members_update_list=True)
     kept.node.store.put("backups/0000000001.json", foreign.encode())
-    for step in (kept.mirror.refresh, kept.keeper.step):
+    for step in (kept.mirror.sync_list_if_due, kept.keeper.step):
         with pytest.raises(ConflictError, match="another cluster"):
             await step()
     assert kept.left() == (5, 5)

@@ -248,13 +248,13 @@ async def test_heartbeats_are_sent_during_a_long_search_in_an_archived_file(
     node = ArchivedNode(relay)
     await node.archive_all()
     node.purge(1)
-    chunk = node.dumper._fetch
+    chunk = node.dumper._fetch_archived_chunk
 
     async def slow(*arguments: object) -> bytes:
         await trio.sleep(3)
         return await chunk(*arguments)  # type: ignore[arg-type]
 
-    node.dumper._fetch = slow  # type: ignore[method-assign]
+    node.dumper._fetch_archived_chunk = slow  # type: ignore[method-assign]
     last = files[0].events[-1]
     request = by_position(files[0].name, last.start, heartbeat_period_s=2.0)
     replica = await node.dump(request)
@@ -323,7 +323,7 @@ async def test_a_purge_at_any_point_of_a_dump_never_duplicates_or_skips_events(
     monkeypatch.setattr(dump, "GATHER_BYTES", 1)
     monkeypatch.setattr(served_rows, "RECENT_ROWS", 1)
     node, files = archived(count=6)
-    node.node.relay._shared = served_rows.SharedBatches(0)
+    node.node.relay._shared = served_rows.SharedBatchCache(0)
     await node.archive_all()
     node.purge(2)
     replica = PurgingReplica(by_gtid(), node, after=after)

@@ -11,19 +11,25 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from pydantic import ValidationError
 
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.cipher import BLOCK_BYTES, HEADER_BYTES, STORED_BLOCK_BYTES
+from kingbus.archive.cipher import (
+    ENCRYPTION_HEADER_BYTES,
+    PLAINTEXT_BLOCK_BYTES,
+    STORED_BLOCK_BYTES,
+)
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
+from kingbus.archive.errors import ArchiveKeyError, DamagedObjectError, StoreError
 from kingbus.archive.file_upload import PART_BYTES
 from kingbus.cli.archive.encryption import key_uses
 from kingbus.config import ArchiveSection
 from kingbus.security.secrets import ClusterSecret
 
-OLD, NEW = ClusterSecret.of(b"o" * 32), ClusterSecret.of(b"n" * 32)
+OLD, NEW = ClusterSecret.from_key_bytes(b"o" * 32), ClusterSecret.from_key_bytes(b"n" * 32)
 NAME = "files/binlog.000001"
-CONTENT = random.Random(1).randbytes(3 * BLOCK_BYTES)
-SECOND, THIRD, LAST = (HEADER_BYTES + number * STORED_BLOCK_BYTES for number in (1, 2, 3))
+CONTENT = random.Random(1).randbytes(3 * PLAINTEXT_BLOCK_BYTES)
+SECOND, THIRD, LAST = (
+    ENCRYPTION_HEADER_BYTES + number * STORED_BLOCK_BYTES for number in (1, 2, 3)
+)
 
 
 def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> EncryptingStore:
@@ -31,14 +37,24 @@ def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> En
 
 
 @pytest.mark.parametrize("keys", [OLD, None])
-@pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1])
+@pytest.mark.parametrize(
+    "size", [0, 1, PLAINTEXT_BLOCK_BYTES - 1, PLAINTEXT_BLOCK_BYTES, 2 * PLAINTEXT_BLOCK_BYTES + 1]
+)
 def test_every_byte_range_of_an_encrypted_object_can_be_read(
     tmp_path: Path, size: int, keys: ClusterSecret | None
 ) -> None:
     opened(tmp_path, keys).put(NAME, content := CONTENT[:size])
     store = opened(tmp_path)
     assert store.size(NAME) == size
-    edges = (1, 40, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, size, 9 * BLOCK_BYTES)
+    edges = (
+        1,
+        40,
+        PLAINTEXT_BLOCK_BYTES - 1,
+        PLAINTEXT_BLOCK_BYTES,
+        PLAINTEXT_BLOCK_BYTES + 1,
+        size,
+        9 * PLAINTEXT_BLOCK_BYTES,
+    )
     for start in (0, *edges):
         for count in edges:
             assert store.get(NAME, start, count) == content[start : start + count]
@@ -60,7 +76,7 @@ def test_modified_ciphertext_is_reported_as_corruption_and_not_as_a_wrong_key(
     stored = (tmp_path / NAME).read_bytes()
     for at, byte in enumerate(stored):
         (tmp_path / NAME).write_bytes(stored[:at] + bytes([byte ^ 1]) + stored[at + 1 :])
-        with pytest.raises(DamagedError, match=NAME):
+        with pytest.raises(DamagedObjectError, match=NAME):
             store.get(NAME, 0, 4)
 
 
@@ -83,8 +99,8 @@ def test_truncated_reordered_or_swapped_blocks_are_detected_as_damage(
     store.put(NAME, CONTENT)
     store.put("files/other", CONTENT)
     own.write_bytes(change(own.read_bytes(), other.read_bytes()))
-    with pytest.raises(DamagedError):
-        store.get(NAME, 2 * BLOCK_BYTES, BLOCK_BYTES)
+    with pytest.raises(DamagedObjectError):
+        store.get(NAME, 2 * PLAINTEXT_BLOCK_BYTES, PLAINTEXT_BLOCK_BYTES)
 
 
 def test_interrupted_encrypted_upload_resumes_without_resending_parts(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.errors import DamagedObjectError
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
@@ -30,7 +30,7 @@ async def test_a_foreign_object_in_the_catalogue_is_reported_and_ignored(
     other = ArchivedNode(node.node, store=node.store)
     await other.archiver.refresh()
     assert [file.row.ordinal for file in other.catalogue.files()] == [1, 2]
-    (told,) = other.archiver.status().damaged
+    (told,) = other.archiver.status().damage_messages
     assert told == f"catalogue/0000000000-x.json is not a catalogue entry: {why}"
 
 
@@ -45,6 +45,6 @@ async def test_a_catalogue_entry_with_any_value_changed_decodes_or_raises_damage
         for value in values:
             try:
                 ArchivedFile.decode(json.dumps(entry | {name: value}).encode(), "the key")
-            except DamagedError:
+            except DamagedObjectError:
                 refused += 1
     assert refused > len(entry)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.imports.files import FoundFile, find_files
+from kingbus.archive.imports.files import FoundBinlogFile, find_files
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from kingbus.archive.imports.files import FoundFile, find_files
     ],
 )
 def test_imported_binlog_name_ends_at_its_sequence_number(name: str, rest: str) -> None:
-    assert FoundFile(path=Path(name + rest), shown="").name == name
+    assert FoundBinlogFile(path=Path(name + rest), display_path="").name == name
 
 
 def test_import_reports_tar_and_zip_files_in_a_note(tmp_path: Path) -> None:

@@ -8,13 +8,18 @@ import trio
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import CATALOGUE_REFRESH_SECONDS
 from kingbus.archive.cleanup import (
+    CLEANUP_POLL_SECONDS,
     OBJECT_DELETION_DELAY_SECONDS,
     ORPHAN_SEARCH_PAUSE_SECONDS,
     OVER_LIMIT_REPORT_SECONDS,
-    POLL_SECONDS,
 )
 from kingbus.archive.errors import StoreError
-from kingbus.archive.keep_policy import RetentionLimits, explain_over_limit, outdated, stored_bytes
+from kingbus.archive.keep_policy import (
+    RetentionLimits,
+    explain_over_limit,
+    select_files_to_delete,
+    stored_bytes,
+)
 from kingbus.archive.over_limit import build_over_limit_problem
 from kingbus.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
 from kingbus.state.backups import Backup
@@ -34,9 +39,14 @@ async def test_files_expire_by_the_time_they_were_received() -> None:
     _, files = await archive()
     held = files[-1].row.ordinal
     for days, gone in ((20, []), (14.5, [1]), (13.5, [1, 2]), (1, [1, 2, 3, 4])):
-        keep = RetentionLimits(seconds=days * DAY)
-        assert ordinals(outdated(files, keep, first_held=held, now=NOW)) == gone
-    assert ordinals(outdated(files, RetentionLimits(seconds=1), first_held=3, now=NOW)) == [1, 2]
+        keep = RetentionLimits(age_seconds_max=days * DAY)
+        assert ordinals(select_files_to_delete(files, keep, first_held=held, now=NOW)) == gone
+    assert ordinals(
+        select_files_to_delete(files, RetentionLimits(age_seconds_max=1), first_held=3, now=NOW)
+    ) == [
+        1,
+        2,
+    ]
 
 
 async def test_files_without_a_receive_time_expire_by_the_time_of_the_next_file() -> None:
@@ -44,10 +54,10 @@ async def test_files_without_a_receive_time_expire_by_the_time_of_the_next_file(
     _, files = await archive()
     for file in files[:2]:
         file.row.first_received = file.row.last_received = 0
-    keep = RetentionLimits(seconds=12.5 * DAY)
-    assert ordinals(outdated(files, keep, first_held=9, now=NOW)) == [1, 2, 3]
-    keep = RetentionLimits(seconds=13.5 * DAY)
-    assert ordinals(outdated(files, keep, first_held=9, now=NOW)) == []
+    keep = RetentionLimits(age_seconds_max=12.5 * DAY)
+    assert ordinals(select_files_to_delete(files, keep, first_held=9, now=NOW)) == [1, 2, 3]
+    keep = RetentionLimits(age_seconds_max=13.5 * DAY)
+    assert ordinals(select_files_to_delete(files, keep, first_held=9, now=NOW)) == []
 
 
 async def test_files_are_deleted_until_the_archive_fits_its_size_limit() -> None:
@@ -55,18 +65,27 @@ async def test_files_are_deleted_until_the_archive_fits_its_size_limit() -> None
     _, files = await archive()
     sizes = [stored_bytes(file) for file in files]
     for size, gone in ((sum(sizes), []), (sum(sizes) - 1, [1]), (sum(sizes[3:]), [1, 2, 3])):
-        assert ordinals(outdated(files, RetentionLimits(size=size), first_held=9, now=NOW)) == gone
-    assert ordinals(outdated(files, RetentionLimits(size=1), first_held=9, now=NOW)) == [1, 2, 3, 4]
+        assert (
+            ordinals(
+                select_files_to_delete(files, RetentionLimits(size=size), first_held=9, now=NOW)
+            )
+            == gone
+        )
+    assert ordinals(
+        select_files_to_delete(files, RetentionLimits(size=1), first_held=9, now=NOW)
+    ) == [1, 2, 3, 4]
 
 
 async def test_retention_keeps_archived_binlogs_that_are_being_read_or_needed_by_a_backup() -> None:
     """Nor anything after it: what is left has no gap."""
     _, files = await archive()
-    keep = RetentionLimits(seconds=1)
+    keep = RetentionLimits(age_seconds_max=1)
 
     def gone(*had: str, read: set[str] | None = None) -> list[int]:
         backups = [Backup(gtids(each), 1) for each in had]
-        found = outdated(files, keep, first_held=9, read=read or set(), backups=backups, now=NOW)
+        found = select_files_to_delete(
+            files, keep, first_held=9, read=read or set(), backups=backups, now=NOW
+        )
         return ordinals(found)
 
     assert gone(read={files[2].row.served_name}) == [1, 2]
@@ -81,19 +100,23 @@ async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest
     _, files = await archive()
     backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
     found = explain_over_limit(
-        files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW
+        files, RetentionLimits(age_seconds_max=DAY), first_held=9, backups=backups, now=NOW
     )
     assert found is not None and (found.reason, found.name) == ("backup", "old")
     assert (
         explain_over_limit(
-            files, RetentionLimits(seconds=100 * DAY), first_held=9, backups=backups, now=NOW
+            files,
+            RetentionLimits(age_seconds_max=100 * DAY),
+            first_held=9,
+            backups=backups,
+            now=NOW,
         )
         is None
     )
     del backups["old"]
     assert (
         explain_over_limit(
-            files, RetentionLimits(seconds=DAY), first_held=9, backups=backups, now=NOW
+            files, RetentionLimits(age_seconds_max=DAY), first_held=9, backups=backups, now=NOW
         )
         is None
     )
@@ -118,12 +141,12 @@ async def test_later_deletions_do_not_extend_the_grace_period_of_an_expired_file
             since = unlisted_at.setdefault(name, trio.current_time())
             if f"files/{name}" not in node.store.objects:
                 stayed.setdefault(name, trio.current_time() - since)
-        await trio.sleep(POLL_SECONDS)
+        await trio.sleep(CLEANUP_POLL_SECONDS)
     assert len(stayed) > 20
     assert min(stayed.values()) >= OBJECT_DELETION_DELAY_SECONDS
     assert (
         max(stayed.values())
-        <= OBJECT_DELETION_DELAY_SECONDS + ORPHAN_SEARCH_PAUSE_SECONDS + POLL_SECONDS
+        <= OBJECT_DELETION_DELAY_SECONDS + ORPHAN_SEARCH_PAUSE_SECONDS + CLEANUP_POLL_SECONDS
     )
 
 
@@ -137,7 +160,7 @@ async def test_later_deletions_do_not_extend_the_grace_period_of_an_expired_file
         ("member", "a member does not say"),
     ],
 )
-@pytest.mark.parametrize("keep", [RetentionLimits(size=1), RetentionLimits(seconds=DAY)])
+@pytest.mark.parametrize("keep", [RetentionLimits(size=1), RetentionLimits(age_seconds_max=DAY)])
 async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_with_the_reason(
     autojump_clock: object, keep: RetentionLimits, reason: str, words: str
 ) -> None:
@@ -152,10 +175,10 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
         node.node.command(Command(user_changes=UserChanges(users=[user])))
     kept.read = {"reader": {"binlog.000002"}, "member": None}.get(reason, set())
     await kept.keeper.step()
-    assert not kept.keeper.lasting_over_limit_reason, "it may pass"
+    assert not kept.keeper.persistent_over_limit_report, "it may pass"
     await trio.sleep(OVER_LIMIT_REPORT_SECONDS)
     await kept.keeper.step()
-    found = kept.keeper.lasting_over_limit_reason
+    found = kept.keeper.persistent_over_limit_report
     assert found is not None and found.reason == reason
     problem = build_over_limit_problem(found)
     assert words in f"{problem.text} {problem.advice}"
@@ -167,7 +190,7 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     if reason == "log":
         node.purge(2)
     await kept.keeper.step()
-    assert kept.keeper.lasting_over_limit_reason is None
+    assert kept.keeper.persistent_over_limit_report is None
     assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
@@ -264,7 +287,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_damaged(
     kept.node.store.objects["catalogue/0000000001-binlog.000001.json"] = b"{}"
     other = ArchivedNode(kept.node.node, store=kept.node.store)
     await other.archiver.refresh()
-    keeper = Kept(other, RetentionLimits(seconds=100 * DAY))
+    keeper = Kept(other, RetentionLimits(age_seconds_max=100 * DAY))
     for _ in range(2):
         await keeper.keeper.step()
         await trio.sleep(OBJECT_DELETION_DELAY_SECONDS)
@@ -284,7 +307,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_missing_from_a_li
         return found[1:] if prefix == "catalogue/" else found
 
     monkeypatch.setattr(store, "names", names)
-    keeper = Kept(other, RetentionLimits(seconds=100 * DAY))
+    keeper = Kept(other, RetentionLimits(age_seconds_max=100 * DAY))
     await other.archiver.refresh()
     for _ in range(2):
         await keeper.keeper.step()

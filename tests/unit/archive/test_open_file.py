@@ -22,7 +22,7 @@ from kingbus.cli.archive.verify import ArchiveInStore, verified
 from kingbus.daemon.startup.archive import WRITING_THREADS
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.relay.file_content import read_chunk
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from tests.support.archive.files import files_of
 from tests.support.archive.open_file import EVERY, Growing
 from tests.support.archived_node import ArchivedNode, small_chunks
@@ -34,13 +34,13 @@ from tests.support.relay_logs import BinlogFile, gtids, packets_of
 def found_in(store: MemoryStore) -> list[ArchivedFile]:
     """What somebody finds who has only the archive."""
     catalogue = Catalogue(store)
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     assert not catalogue.damaged
     return catalogue.files()
 
 
 def content(file: ArchivedFile, store: MemoryStore) -> bytes:
-    return b"".join(file.chunk(store, at) for at in range(len(file.chunks)))
+    return b"".join(file.read_chunk(store, at) for at in range(len(file.stored_chunk_sizes)))
 
 
 async def test_transactions_of_the_active_binlog_are_restorable_once_their_chunk_is_uploaded(
@@ -64,7 +64,7 @@ async def test_transactions_of_the_active_binlog_are_restorable_once_their_chunk
         assert (end.file, end.position, end.executed) == (file.name, found.size, state.executed)
         stream = FileStream(found)
         batches = stream.feed(content(found, growing.node.store)) + stream.finish()
-        assert batches[-1][0].row.end_position == found.size
+        assert batches[-1][0].batch_row.end_position == found.size
         seen.add(found.size)
         await trio.sleep(EVERY)
     assert len(seen) > 5
@@ -104,13 +104,19 @@ async def live(happenings: list[tuple[str, object]], compression: str) -> None:
                 await members[at].archiver.pieces.step()
                 members[at].leads = True
                 await remember(feed, everything)
-                left = [row for row in state.files if not members[at].archiver.has(row)]
-                if not left[0].closed or members[at].catalogue.in_pieces(left[0].ordinal):
+                left = [
+                    row for row in state.files if not members[at].archiver.is_file_archived(row)
+                ]
+                if not left[0].closed or members[at].catalogue.get_partially_archived_file(
+                    left[0].ordinal
+                ):
                     check_end(store, everything, feed)
             case ("archive", int(at)):
                 await members[at].archiver.refresh()
                 await members[at].archiver.step()
-            case ("purge", _) if len(state.files) > 1 and members[0].archiver.has(state.files[0]):
+            case ("purge", _) if len(state.files) > 1 and members[0].archiver.is_file_archived(
+                state.files[0]
+            ):
                 await remember(feed, everything)
                 members[0].purge(1)
             case ("cut", _) if not state.in_transaction and not state.ends_in_event:
@@ -302,7 +308,7 @@ async def test_next_binlog_is_uploaded_in_chunks_before_the_previous_binlog_is_f
     found = found_in(growing.node.store)
     assert [file.row.closed for file in found] == [True, False]
     assert content(found[0], growing.node.store) == FILE_MAGIC + files[0].bytes()
-    assert found[0].after == found[1].before
+    assert found[0].after == found[1].gtids_before
     assert found[1].after == growing.relay.relay.state.executed
     assert growing.node.archiver.status().files_behind == 1
     growing.node.purge(1)
@@ -339,7 +345,7 @@ async def test_open_binlog_is_archived_while_a_slow_upload_is_still_running(
     """The threads of a node are enough for both."""
     monkeypatch.setattr(archiver, "POLL_SECONDS", 0.01)
     growing, store = Growing(files_of(2)), SlowStore()
-    worker = Threads(WRITING_THREADS)
+    worker = BlockingCallRunner(WRITING_THREADS)
     node = ArchivedNode(growing.relay, store=store, open_every=0.01, runner=worker)
 
     async def until(condition: Callable[[], bool]) -> None:
@@ -417,7 +423,7 @@ async def test_binlog_purged_while_active_is_archived_only_if_its_start_was_alre
     for file, source in zip(found[::-1], files[::-1], strict=False):
         assert content(file, growing.node.store) == FILE_MAGIC + source.bytes()
     assert found[-1].after == state.executed
-    assert found[0].before == (GtidSet() if is_archived else files[1].previous)
+    assert found[0].gtids_before == (GtidSet() if is_archived else files[1].previous)
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
@@ -448,7 +454,7 @@ async def test_large_transaction_is_uploaded_in_parts_and_visible_only_when_comp
     (after,) = found_in(growing.node.store)
     assert after.after == gtids("a:1-2")
     assert content(after, growing.node.store) == FILE_MAGIC + file.bytes()
-    assert sum(piece.size for piece in after.pieces.all) == after.size  # type: ignore[union-attr]
+    assert sum(piece.size for piece in after.open_file_pieces.all) == after.size  # type: ignore[union-attr]
     assert sent.items() <= growing.node.store.objects.items()
 
 

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import Archiver
-from kingbus.archive.errors import DamagedError
-from kingbus.archive.origin import pack_name_runs, unpacked
+from kingbus.archive.errors import DamagedObjectError
+from kingbus.archive.origin import expand_file_name_ranges, pack_name_runs
 from tests.support.archive.files import files_of
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_B
@@ -31,7 +31,7 @@ async def test_catalogue_entry_records_the_source_server_and_preceding_binlog_na
     assert first.origin.source.source_version == "9.7.4"
     assert not first.origin.names
     assert second.origin.source is None
-    assert unpacked(second.origin.names) == [("binlog.000001", 1)]
+    assert expand_file_name_ranges(second.origin.names) == [("binlog.000001", 1)]
 
 
 async def test_catalogue_entries_differing_only_in_source_settings_do_not_conflict() -> None:
@@ -44,7 +44,7 @@ async def test_catalogue_entries_differing_only_in_source_settings_do_not_confli
     node.relay.state.source.variables["binlog_format"] = "ROW" * 100
     await archive.archive_all()
     node.relay.state.source.variables.clear()
-    await other.archiver._archive(node.relay.state.files[0])
+    await other.archiver._upload_binlog_file(node.relay.state.files[0])
     assert other.catalogue.files() == archive.catalogue.files()
     assert isinstance(other.archiver, Archiver)
 
@@ -67,7 +67,7 @@ async def test_corrupt_origin_metadata_in_a_catalogue_entry_is_rejected(
     archive = ArchivedNode(node)
     await archive.archive_all()
     entry = json.loads(archive.store.objects["catalogue/0000000001-binlog.000001.json"])
-    with pytest.raises(DamagedError):
+    with pytest.raises(DamagedObjectError):
         ArchivedFile.decode(json.dumps(entry | change).encode(), "the key")
     del entry["source"], entry["names_before"]
     assert (
@@ -88,7 +88,7 @@ NAMES = st.lists(
 @given(NAMES)
 def test_names_come_back_as_they_were(names: list[tuple[str, int]]) -> None:
     """In their order and with their epochs, however they were numbered."""
-    assert unpacked(pack_name_runs(names)) == names
+    assert expand_file_name_ranges(pack_name_runs(names)) == names
     for cut in range(len(names)):
         assert pack_name_runs(names[cut:], pack_name_runs(names[:cut])) == pack_name_runs(names)
 

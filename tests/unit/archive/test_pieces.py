@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.archive.pieces import (
-    MID_TRANSACTION_LEVEL,
+    MID_TRANSACTION_MERGE_LEVEL,
     PIECES_PER_JOIN,
-    Piece,
-    Pieces,
+    BinlogPiece,
+    BinlogPieceSet,
     find_pieces,
     key_after_file_pieces,
 )
@@ -19,9 +19,9 @@ ENDS = (0, 3, 10, 11, 20, 35, 36, 50, 64, 80)
 
 
 @st.composite
-def runs(draw: st.DrawFn) -> set[Piece]:
+def runs(draw: st.DrawFn) -> set[BinlogPiece]:
     """What one leader writes from anywhere on: each run ends with a transaction, or is cut off."""
-    written: set[Piece] = set()
+    written: set[BinlogPiece] = set()
     at = draw(st.sampled_from(ENDS[:-1]))
     for _ in range(draw(st.integers(1, 4))):
         later = [end for end in ENDS if end > at]
@@ -33,7 +33,7 @@ def runs(draw: st.DrawFn) -> set[Piece]:
         )
         places = [at, *cuts, end]
         run = [
-            Piece(start, stop, 0 if stop == end else MID_TRANSACTION_LEVEL)
+            BinlogPiece(start, stop, 0 if stop == end else MID_TRANSACTION_MERGE_LEVEL)
             for start, stop in pairwise(places)
         ]
         kept = draw(st.integers(1, len(run)))
@@ -44,75 +44,85 @@ def runs(draw: st.DrawFn) -> set[Piece]:
     return written
 
 
-def content(pieces: Pieces) -> list[int]:
+def content(pieces: BinlogPieceSet) -> list[int]:
     return [at for piece, part in pieces.parts for at in range(piece.start, piece.end)[part]]
 
 
 @given(st.lists(runs(), min_size=1, max_size=4))
-def test_pieces_make_the_beginning_of_a_file(leaders: list[set[Piece]]) -> None:
+def test_pieces_make_the_beginning_of_a_file(leaders: list[set[BinlogPiece]]) -> None:
     """Up to the last whole transaction that can be had, each byte once and in order."""
     written = set().union(*leaders)
-    pieces = Pieces(1, "binlog.000001", written)
+    pieces = BinlogPieceSet(1, "binlog.000001", written)
     reach = 0
     while any(piece.start <= reach < piece.end for piece in written):
         reach = max(piece.end for piece in written if piece.start <= reach)
-    ends = [piece.end for piece in written if piece.is_whole and piece.end <= reach]
+    ends = [piece.end for piece in written if piece.ends_at_transaction_end and piece.end <= reach]
     assert content(pieces) == list(range(max(ends, default=0)))
     assert (pieces.last.end if pieces.last else 0) == max(ends, default=0)
 
 
 @given(st.lists(runs(), min_size=1, max_size=4))
-def test_what_is_superseded_is_not_needed(leaders: list[set[Piece]]) -> None:
-    pieces = Pieces(1, "binlog.000001", set().union(*leaders))
-    left = Pieces(1, "binlog.000001", pieces.all.difference(pieces.superseded()))
+def test_what_is_superseded_is_not_needed(leaders: list[set[BinlogPiece]]) -> None:
+    pieces = BinlogPieceSet(1, "binlog.000001", set().union(*leaders))
+    left = BinlogPieceSet(
+        1, "binlog.000001", pieces.all.difference(pieces.list_superseded_pieces())
+    )
     assert content(left) == content(pieces)
-    assert not left.superseded()
+    assert not left.list_superseded_pieces()
 
 
 def test_binlog_chunk_ranges_are_parsed_from_archive_object_names() -> None:
     """Also of files with dashes in their names; other objects are nobody's piece."""
     files = [
-        Pieces(
-            9, "binlog.000009", {Piece(0, 4), Piece(4, 4), Piece(4, 1 << 40, MID_TRANSACTION_LEVEL)}
+        BinlogPieceSet(
+            9,
+            "binlog.000009",
+            {
+                BinlogPiece(0, 4),
+                BinlogPiece(4, 4),
+                BinlogPiece(4, 1 << 40, MID_TRANSACTION_MERGE_LEVEL),
+            },
         ),
-        Pieces(10, "e2-3-my-binlog.000001", {Piece(0, 123_456, 2)}),
+        BinlogPieceSet(10, "e2-3-my-binlog.000001", {BinlogPiece(0, 123_456, 2)}),
     ]
-    keys = [file.key(piece) for file in files for piece in file.all]
+    keys = [file.object_key(piece) for file in files for piece in file.all]
     assert find_pieces([*keys, "open/readme", "open/1-a-2-3-0", "open/"]) == files
     assert [key > key_after_file_pieces(9) for key in sorted(keys)] == [False, False, False, True]
 
 
 def test_empty_final_chunk_marks_the_end_of_an_archived_binlog() -> None:
     """It is the last one, and nothing of it is read."""
-    pieces = Pieces(1, "f", {Piece(0, 4), Piece(4, 9), Piece(9, 9)})
-    assert pieces.last == Piece(9, 9)
+    pieces = BinlogPieceSet(1, "f", {BinlogPiece(0, 4), BinlogPiece(4, 9), BinlogPiece(9, 9)})
+    assert pieces.last == BinlogPiece(9, 9)
     assert content(pieces) == list(range(9))
-    assert not pieces.superseded()
+    assert not pieces.list_superseded_pieces()
 
 
 def test_merging_small_binlog_chunks_uploads_each_byte_only_a_few_times() -> None:
     """A thousand pieces leave a few dozen, and no byte was in more than three of them."""
-    pieces, sent = Pieces(1, "f"), 0
+    pieces, sent = BinlogPieceSet(1, "f"), 0
     for at in range(1000):
-        pieces = pieces.with_piece(Piece(at, at + 1))
+        pieces = pieces.with_piece(BinlogPiece(at, at + 1))
         sent += 1
         while (joined := pieces.plan_merged_piece(1 << 20)) is not None:
             pieces = pieces.with_piece(joined)
             sent += joined.size
         assert len(pieces.parts) <= 3 * PIECES_PER_JOIN
     assert sent <= 3 * 1000
-    assert len(pieces.all.difference(pieces.superseded())) == len(pieces.parts)
+    assert len(pieces.all.difference(pieces.list_superseded_pieces())) == len(pieces.parts)
 
 
 def test_large_or_mid_transaction_binlog_chunks_are_not_merged() -> None:
     """Nor those that end inside a transaction."""
-    pieces = Pieces(1, "f", {Piece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)})
+    pieces = BinlogPieceSet(
+        1, "f", {BinlogPiece(at * 10, at * 10 + 10) for at in range(PIECES_PER_JOIN)}
+    )
     assert pieces.plan_merged_piece(159) is None
-    assert pieces.plan_merged_piece(160) == Piece(0, 160, 1)
-    parts = Pieces(
+    assert pieces.plan_merged_piece(160) == BinlogPiece(0, 160, 1)
+    parts = BinlogPieceSet(
         1,
         "f",
-        {Piece(at, at + 1, MID_TRANSACTION_LEVEL) for at in range(PIECES_PER_JOIN)}
-        | {Piece(16, 17)},
+        {BinlogPiece(at, at + 1, MID_TRANSACTION_MERGE_LEVEL) for at in range(PIECES_PER_JOIN)}
+        | {BinlogPiece(16, 17)},
     )
     assert parts.plan_merged_piece(1 << 20) is None

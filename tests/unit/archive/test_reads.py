@@ -9,7 +9,7 @@ import trio
 from kingbus.archive.reads import (
     MEMBER_SILENCE_SECONDS,
     RECENT_READ_SECONDS,
-    ArchiveReads,
+    ArchiveReaderTracker,
     ReadTrackingStore,
 )
 from kingbus.transport.errors import PeerUnreachableError
@@ -26,7 +26,7 @@ class Members:
     """Calls that are answered by objects in this process; one that is missing is unreachable."""
 
     def __init__(self) -> None:
-        self.handlers: dict[int, ArchiveReads] = {}
+        self.handlers: dict[int, ArchiveReaderTracker] = {}
         self.answer: Callable[[], Reply] | None = None
         self.are_down = False
 
@@ -57,8 +57,8 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(
     silent, too."""
     members = Members()
 
-    def reads(*dumped: str) -> ArchiveReads:
-        return ArchiveReads(
+    def reads(*dumped: str) -> ArchiveReaderTracker:
+        return ArchiveReaderTracker(
             store=ReadTrackingStore(MemoryStore()),
             dumped=lambda: dumped,
             transport=members,
@@ -67,25 +67,25 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(
 
     asking = reads("binlog.000009")
     members.handlers = {2: reads("binlog.000003"), 3: reads()}
-    assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
+    assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
     del members.handlers[3]
-    assert await asking.everywhere() is None
+    assert await asking.fetch_files_read_in_cluster() is None
     members.are_down = True
-    assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
+    assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
     members.are_down = False
     await trio.sleep(MEMBER_SILENCE_SECONDS / 2)
-    assert await asking.everywhere() is None
+    assert await asking.fetch_files_read_in_cluster() is None
     await trio.sleep(MEMBER_SILENCE_SECONDS / 2 + 1)
-    assert await asking.everywhere() == {"binlog.000003", "binlog.000009"}
+    assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
 
 
 async def test_malformed_files_in_use_reply_is_treated_as_no_reply(autojump_clock: object) -> None:
     members = Members()
-    asking = ArchiveReads(
+    asking = ArchiveReaderTracker(
         store=ReadTrackingStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]
     )
     for reply in (Reply(b"{}"), Reply(b"nonsense"), Reply(b"", status=404), Reply(b"[]")):
         members.answer = lambda reply=reply: reply  # type: ignore[misc]
-        assert await asking.everywhere() is None
+        assert await asking.fetch_files_read_in_cluster() is None
     members.answer = lambda: Reply(json.dumps({"read": ["x"]}).encode())
-    assert await asking.everywhere() == {"x"}
+    assert await asking.fetch_files_read_in_cluster() == {"x"}

@@ -35,7 +35,7 @@ async def test_restored_relay_serves_the_same_dumps_as_the_original_relay(
     archive, node = await archive_of(4, monkeypatch=monkeypatch, sources=sources)
     plan = planned(archive.store)
     restored = Restored(tmp_path / "data", plan, archive.store)
-    assert sum(restored.parts) == plan.bytes
+    assert sum(restored.parts) == plan.total_bytes
     state, before = restored.relay.state, node.relay.state
     assert [row.served_name for row in state.files] == [row.served_name for row in before.files[:4]]
     assert state.executed == archive.catalogue.files()[-1].after
@@ -70,15 +70,17 @@ async def test_restore_loads_only_the_newest_binlogs_that_fit_the_reserved_disk_
     files = archive.catalogue.files()
     room = int(sum(file.size for file in files[-2:]) * LOG_SIZE_OVERHEAD_FACTOR) + 10
     plan = planned(archive.store, room=room)
-    assert [file.row.ordinal for file in plan.files] == [4, 5]
-    assert [file.row.ordinal for file in plan.left] == [1, 2, 3]
+    assert [file.row.ordinal for file in plan.files_to_restore] == [4, 5]
+    assert [file.row.ordinal for file in plan.files_left_in_archive] == [1, 2, 3]
     restored = Restored(tmp_path / "data", plan, archive.store)
     state = restored.relay.state
     assert [row.ordinal for row in state.files] == [4, 5]
-    assert state.purged == files[3].before
+    assert state.purged == files[3].gtids_before
     assert list(state.names_used) == [f"binlog.{number:06}" for number in range(1, 6)]
-    assert [file.row.ordinal for file in archive.catalogue.before(state.files[0])] == [3, 2, 1]
-    assert archive.archiver.has(state.files[0])
+    assert [
+        file.row.ordinal for file in archive.catalogue.iter_preceding_files(state.files[0])
+    ] == [3, 2, 1]
+    assert archive.archiver.is_file_archived(state.files[0])
     assert state.get_next_served_file_name(state.files[-1], "binlog.000002") == "e1-binlog.000002"
     with pytest.raises(RestoreError, match="reserve-data-size"):
         planned(archive.store, room=10)
@@ -94,8 +96,13 @@ async def test_restore_reports_archive_gaps_with_a_remedy() -> None:
         planned(store)
     assert "--first-file binlog.000004" in told.value.hint
     assert "--last-file binlog.000002" in told.value.hint
-    assert [file.row.ordinal for file in planned(store, first="binlog.000004").files] == [4, 5]
-    assert [file.row.ordinal for file in planned(store, last="binlog.000002").files] == [1, 2]
+    assert [
+        file.row.ordinal for file in planned(store, first="binlog.000004").files_to_restore
+    ] == [4, 5]
+    assert [file.row.ordinal for file in planned(store, last="binlog.000002").files_to_restore] == [
+        1,
+        2,
+    ]
     store.objects[key] = b"{}"
     with pytest.raises(RestoreError, match=r"binlog.000003.json is not") as told:
         planned(store)
@@ -164,7 +171,7 @@ async def test_a_failed_restore_does_not_wait_for_pending_retries(
             return super().get(key, start, size_max)
 
     store = Away()
-    store.objects = archive.store.objects | {damaged: bytes(plan.files[0].size)}
+    store.objects = archive.store.objects | {damaged: bytes(plan.files_to_restore[0].size)}
     monkeypatch.setattr(restored_log, "RETRY_DELAYS", (3600.0,))
     with pytest.raises(RestoreError, match=damaged):
         Restored(tmp_path / "data", plan, store, pause=None)
@@ -252,7 +259,7 @@ async def test_archive_restore_preserves_gtid_gaps_and_multi_packet_transactions
     before, after = node.relay.state.files, restored.relay.state.files
     assert after[0].gaps == before[0].gaps
     assert (after[1].end_position, after[1].start) == (before[1].end_position, before[1].start)
-    assert all(archive.archiver.has(row) for row in after)
+    assert all(archive.archiver.is_file_archived(row) for row in after)
     replica = Replica(by_position("binlog.000002"))
     await replica.attach(restored)  # type: ignore[arg-type]
     assert replica.stored == [event.data for event in last.events]
@@ -273,11 +280,11 @@ async def test_restore_includes_the_open_binlog_up_to_its_last_archived_transact
         await archive.archiver.pieces.step()
         await trio.sleep(10)
     plan = planned(archive.store)
-    assert [file.row.closed for file in plan.files] == [True, True, False]
+    assert [file.row.closed for file in plan.files_to_restore] == [True, True, False]
     assert plan.sources[1].source_uuid == "aaaaaaaa-0000-0000-0000-000000000001"
     restored = Restored(tmp_path / "data", plan, archive.store)
     state, before = restored.relay.state, node.relay.state
-    assert state.executed == plan.files[-1].after == before.executed
+    assert state.executed == plan.files_to_restore[-1].after == before.executed
     assert state.visible.position == before.visible.position
     assert not state.files[-1].closed
     point = state.resume_point()
@@ -299,9 +306,9 @@ async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_plann
     await archive.archive_all()
     await archive.archiver.pieces.step()
     catalogue = Catalogue(archive.store)
-    catalogue.take(catalogue.load())
+    catalogue.update_cache(catalogue.load())
     plan = plan_restore(catalogue, room=1 << 30)
-    assert [file.row.closed for file in plan.files] == [True, False]
+    assert [file.row.closed for file in plan.files_to_restore] == [True, False]
 
     node.batch(last, packets[9:])
     node.hold(following, size=4)
@@ -313,7 +320,7 @@ async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_plann
     )
     assert restored.newest.row.closed
     assert restored.relay.state.executed == restored.newest.after
-    assert restored.newest.after.subtract(plan.files[-1].after)
+    assert restored.newest.after.subtract(plan.files_to_restore[-1].after)
     restored.close()
 
 

@@ -91,7 +91,7 @@ def test_uploads_work_without_permission_to_list_multipart_uploads(
     store.upload("files/large").put(b"a" * PART)
     assert send(store, "files/large", b"a" * PART, b"end") == [False, True]
     assert send(store, "files/other", b"b") == [True]
-    assert store.drop_unfinished("files/", 0) == 0
+    assert store.abort_stale_uploads("files/", 0) == 0
 
 
 def test_s3_403_on_head_falls_back_to_listing_to_detect_a_missing_object(
@@ -168,7 +168,7 @@ def test_an_upload_aborted_by_a_lifecycle_rule_is_restarted(proxy: S3Proxy, pref
     store = store_at(proxy, prefix)
     upload = store.upload("files/large")
     upload.put(b"a" * PART)
-    assert store_at(proxy, prefix).drop_unfinished("files/", -60) == 1
+    assert store_at(proxy, prefix).abort_stale_uploads("files/", -60) == 1
     with pytest.raises(StoreError, match="restarting the upload"):
         upload.put(b"end")
     assert send(store, "files/large", b"a" * PART, b"end") == [True, True]
@@ -179,10 +179,10 @@ def test_cleanup_aborts_only_old_multipart_uploads(proxy: S3Proxy, prefix: str) 
     store = store_at(proxy, prefix)
     store.upload("files/large").put(b"a" * PART)
     store.upload("other/large").put(b"a" * PART)
-    assert store.drop_unfinished("files/", 3600) == 0
-    assert store.drop_unfinished("files/", -60) == 1
-    assert store.drop_unfinished("files/", -60) == 0
-    assert store.drop_unfinished("other/", -60) == 1
+    assert store.abort_stale_uploads("files/", 3600) == 0
+    assert store.abort_stale_uploads("files/", -60) == 1
+    assert store.abort_stale_uploads("files/", -60) == 0
+    assert store.abort_stale_uploads("other/", -60) == 1
 
 
 def test_range_read_of_an_empty_s3_object_returns_no_bytes_despite_http_416(

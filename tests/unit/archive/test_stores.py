@@ -116,9 +116,9 @@ def test_drop_unfinished_removes_only_old_incomplete_uploads(store: Store) -> No
     """If it is old enough; what is complete stays."""
     store.upload("files/large").put(b"a" * PART)
     store.put("files/one", b"one")
-    assert store.drop_unfinished("files/", 60) == 0
-    assert store.drop_unfinished("files/", -60) == 1
-    assert store.drop_unfinished("files/", -60) == 0
+    assert store.abort_stale_uploads("files/", 60) == 0
+    assert store.abort_stale_uploads("files/", -60) == 1
+    assert store.abort_stale_uploads("files/", -60) == 0
     assert store.names("files/") == ["files/one"]
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from kingbus.archive import s3_connection
 from kingbus.archive.chunks import read_with_retry_on_damage
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.s3 import S3Store
 from kingbus.security.secrets import Secret
 
@@ -125,7 +125,7 @@ def readings(*given: bytes) -> Callable[[], bytes]:
 
 def only_good(data: bytes) -> bytes:
     if data != b"good":
-        raise DamagedError("no good")
+        raise DamagedObjectError("no good")
     return data
 
 
@@ -133,7 +133,7 @@ def test_archive_object_counts_as_corrupt_only_if_two_downloads_return_the_same_
     """Else the second counts, or it is the transfer that is to blame."""
     assert read_with_retry_on_damage(readings(b"good"), only_good) == b"good"
     assert read_with_retry_on_damage(readings(b"go", b"good"), only_good) == b"good"
-    with pytest.raises(DamagedError):
+    with pytest.raises(DamagedObjectError):
         read_with_retry_on_damage(readings(b"bad", b"bad"), only_good)
     with pytest.raises(StoreError, match="two readings"):
         read_with_retry_on_damage(readings(b"bad", b"worse"), only_good)

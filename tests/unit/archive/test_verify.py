@@ -9,7 +9,7 @@ import trio
 from kingbus.archive import checks as checking
 from kingbus.archive import verify
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.checks import ArchiveChecks, PartCheckResult
+from kingbus.archive.checks import ArchiveChecks, ChunkVerificationResult
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.errors import StoreError
 from kingbus.archive.verify import find_catalogue_faults
@@ -103,8 +103,8 @@ async def test_verify_reports_a_catalogue_entry_of_another_cluster(
     """Its numbers fit, but not its transactions."""
     node = await whole(monkeypatch)
     catalogue = Catalogue(node.store)
-    catalogue.take(catalogue.load())
-    catalogue.files()[1].before.add(b"x" * 16, "", 1, 2)
+    catalogue.update_cache(catalogue.load())
+    catalogue.files()[1].gtids_before.add(b"x" * 16, "", 1, 2)
     (fault,) = find_catalogue_faults(catalogue)
     assert "binlog.000002" in fault.file
     assert "another cluster" in fault.problem
@@ -154,7 +154,7 @@ async def test_incremental_verify_on_a_node_detects_a_wrong_file_checksum(
         size, chunk = 0, 0
         while True:
             part = await checks.check(name, chunk)
-            assert isinstance(part, PartCheckResult)
+            assert isinstance(part, ChunkVerificationResult)
             size += part.size
             if part.next_chunk is None:
                 return size, part.problem

@@ -24,7 +24,7 @@ def log_file(tmp_path: Path) -> Iterator[Path]:
 
 def test_log_lines_use_key_value_format_and_hide_passwords(tmp_path: Path, log_file: Path) -> None:
     """Keys named like a password are masked, nested ones too; their neighbours are not."""
-    log.configure(level="info", directory=tmp_path)
+    log.configure_logging(level="info", directory=tmp_path)
     log.get_logger("test").info(
         "source set", mysql_password="hunter2", config={"token": "hunter3"}, user="repl"
     )
@@ -41,7 +41,7 @@ def test_log_messages_below_the_configured_level_are_dropped(
     tmp_path: Path, log_file: Path
 ) -> None:
     """`warn` drops info and keeps warnings."""
-    log.configure(level="warn", directory=tmp_path)
+    log.configure_logging(level="warn", directory=tmp_path)
     logger = log.get_logger("test")
     logger.info("quiet")
     logger.warning("loud")
@@ -52,7 +52,7 @@ def test_log_messages_below_the_configured_level_are_dropped(
 
 def test_audit_lines_are_logged_at_every_log_level(tmp_path: Path, log_file: Path) -> None:
     """Those that are not replicated are nowhere else."""
-    log.configure(level="error", directory=tmp_path)
+    log.configure_logging(level="error", directory=tmp_path)
     log.get_logger("audit").info("change refused")
 
     assert "layer=audit" in log_file.read_text()
@@ -60,7 +60,7 @@ def test_audit_lines_are_logged_at_every_log_level(tmp_path: Path, log_file: Pat
 
 def test_exception_is_logged_on_a_single_line(tmp_path: Path, log_file: Path) -> None:
     """A traceback is escaped, so that one fact is one line."""
-    log.configure(level="info", directory=tmp_path)
+    log.configure_logging(level="info", directory=tmp_path)
     try:
         raise ValueError("boom")
     except ValueError:
@@ -72,7 +72,7 @@ def test_exception_is_logged_on_a_single_line(tmp_path: Path, log_file: Path) ->
 
 def test_control_characters_are_escaped_in_log_lines(tmp_path: Path, log_file: Path) -> None:
     """Control characters of clients are shown, not done; also those of libraries' lines."""
-    log.configure(level="info", directory=tmp_path)
+    log.configure_logging(level="info", directory=tmp_path)
     log.get_logger("test").info("refused", user="\x1b[2J", reason=ValueError("\x1b]0;x\x07"))
     logging.getLogger("library").warning("odd: %s", "\x1b[1m\u202e")
     text = log_file.read_text()
@@ -87,7 +87,7 @@ def test_repeated_log_messages_are_rate_limited_per_minute(
     """And counted; other lines come as ever."""
     now = 0.0
     monkeypatch.setattr(log.time, "monotonic", lambda: now)
-    log.configure(level="info", directory=tmp_path)
+    log.configure_logging(level="info", directory=tmp_path)
     logger = log.get_logger("test")
     for number in range(log.REPEATS_PER_MINUTE_MAX + 5):
         logger.info("refused again", number=number)

@@ -42,7 +42,10 @@ def test_compressed_gtid_sets_can_be_decoded_by_several_threads_concurrently() -
     """A recovery is planned in a thread, while the event loop finds where a replica starts."""
     sets = CompressedGtidSets()
     contents = [compressible(ordinal) for ordinal in range(THREADS)]
-    rows = [sets.pack(FileRow(ordinal=at, previous_gtids=each)) for at, each in enumerate(contents)]
+    rows = [
+        sets.compress_row_gtid_sets(FileRow(ordinal=at, previous_gtids=each))
+        for at, each in enumerate(contents)
+    ]
     assert not any(row.previous_gtids for row in rows)
 
     def reads(row: FileRow) -> bool:

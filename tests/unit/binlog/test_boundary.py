@@ -13,9 +13,9 @@ from kingbus.binlog.boundary import (
     TransactionBoundaryParser,
     TransactionPhase,
     classify_query,
-    split_by_length,
-    split_by_rules,
     split_event_by_event,
+    split_transactions_by_length,
+    split_transactions_by_rules,
 )
 from kingbus.binlog.errors import InconsistentTransactionError
 
@@ -61,8 +61,8 @@ def split_all(codes, cuts, split):
     for low, high in pairwise(edges):
         got = split(low, high, carried)
         starts += [low + at for at in got.starts.tolist()]
-        if got.carried_stop >= 0:
-            stops.append(low + got.carried_stop)
+        if got.earlier_transaction_stop >= 0:
+            stops.append(low + got.earlier_transaction_stop)
         stops += [low + at for at in got.stops.tolist()]
         carried = got.open
         opens.append((high, carried is not None))
@@ -102,12 +102,12 @@ def test_all_three_ways_find_what_was_built(stream, data):
         here = np.array(
             [length_of[at] for at in range(low, high) if at in length_of], dtype=np.int64
         )
-        return split_by_length(
+        return split_transactions_by_length(
             codes[low:high], ends[low:high], here, position=int(begins[low]), carried=carried
         )
 
     def by_rules(low, high, carried):
-        return split_by_rules(codes[low:high], carried=carried)
+        return split_transactions_by_rules(codes[low:high], carried=carried)
 
     def one_by_one(low, high, carried):
         return split_event_by_event(codes[low:high], carried=carried)
@@ -143,7 +143,9 @@ def test_the_rules_and_the_parser_refuse_the_same(codes, cut):
         got = split_all(
             array,
             {min(cut, len(codes))},
-            lambda low, high, carried: split_by_rules(array[low:high], carried=carried),
+            lambda low, high, carried: split_transactions_by_rules(
+                array[low:high], carried=carried
+            ),
         )
     except InconsistentTransactionError:
         assert refused
@@ -158,12 +160,14 @@ def test_transaction_length_that_does_not_match_event_boundaries_is_rejected(len
     """A length that ends inside an event, before the last or behind the next GTID is an error."""
     codes = np.array([C.GTID, C.BEGIN, C.END, C.GTID, C.STATEMENT], dtype=np.uint8)
     ends = np.array([50, 80, 100, 150, 200])
-    right = split_by_length(codes, ends, np.array([100, 100]), position=0, carried=None)
+    right = split_transactions_by_length(
+        codes, ends, np.array([100, 100]), position=0, carried=None
+    )
     assert right.starts.tolist() == [0, 3] and right.stops.tolist() == [3, 5]
     assert right.open is None and right.visible is None
 
     with pytest.raises(InconsistentTransactionError):
-        split_by_length(codes, ends, np.array([length, 100]), position=0, carried=None)
+        split_transactions_by_length(codes, ends, np.array([length, 100]), position=0, carried=None)
 
 
 def test_transaction_spanning_two_batches_must_end_at_its_declared_length():
@@ -171,12 +175,12 @@ def test_transaction_spanning_two_batches_must_end_at_its_declared_length():
     codes = np.array([C.STATEMENT, C.END, C.GTID], dtype=np.uint8)
     ends = np.array([50, 80, 100])
     carried = OpenTransaction(stop=80)
-    got = split_by_length(codes, ends, np.array([500]), position=0, carried=carried)
-    assert (got.carried_stop, got.visible, got.open.stop) == (2, 2, 580)
+    got = split_transactions_by_length(codes, ends, np.array([500]), position=0, carried=carried)
+    assert (got.earlier_transaction_stop, got.visible, got.open.stop) == (2, 2, 580)
 
     for stop in (50, 60, 100, 900):
         with pytest.raises(InconsistentTransactionError):
-            split_by_length(
+            split_transactions_by_length(
                 codes, ends, np.array([500]), position=0, carried=OpenTransaction(stop=stop)
             )
 
@@ -209,5 +213,5 @@ def test_transaction_boundary_parser_keeps_its_state_across_batches():
     before = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)
     codes = np.array([C.STATEMENT], dtype=np.uint8)
 
-    assert split_by_rules(codes, carried=inside).open is not None
-    assert split_by_rules(codes, carried=before).carried_stop == 1
+    assert split_transactions_by_rules(codes, carried=inside).open is not None
+    assert split_transactions_by_rules(codes, carried=before).earlier_transaction_stop == 1

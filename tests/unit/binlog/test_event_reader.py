@@ -42,10 +42,10 @@ def reader_of(made, *, crc=CRC):
     places, stops = [], []
     for event in made:
         data = event + crc
-        room = buffer.free()
+        room = buffer.get_write_buffer()
         room[: len(data)] = data
         places.append(buffer.end)
-        buffer.wrote(len(data))
+        buffer.commit_written_bytes(len(data))
         stops.append(buffer.end)
     types = np.array([event[4] for event in made], dtype=np.uint8)
     reader = EventReader(buffer, crc_bytes=len(crc))

@@ -112,13 +112,13 @@ def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers
     assert artificial.fake_rotate("binlog.000002", 4, server_id=11, crc=True) == ROTATE_97
 
     assert Heartbeat.decode(HEARTBEAT_56, crc_bytes=4) == Heartbeat(
-        file_name="mysql-bin.000002", position=1633, is_whole=False
+        file_name="mysql-bin.000002", position=1633, has_64_bit_position=False
     )
     assert artificial.heartbeat_v1("mysql-bin.000002", 1633, server_id=561, crc=True) == (
         HEARTBEAT_56
     )
     assert Heartbeat.decode(HEARTBEAT_97, crc_bytes=4) == Heartbeat(
-        file_name="binlog.000015", position=570, is_whole=True
+        file_name="binlog.000015", position=570, has_64_bit_position=True
     )
     assert artificial.heartbeat_v2("binlog.000015", 570, server_id=11, crc=True) == HEARTBEAT_97
 
@@ -137,7 +137,7 @@ def test_heartbeats_and_rotates_round_trip(position, name, crc):
         EventType.HEARTBEAT, position.to_bytes(8, "little") + name.encode(), server_id=1, crc=crc
     )
     assert Heartbeat.decode(whole, crc_bytes=crc_bytes) == Heartbeat(
-        file_name=name, position=position, is_whole=True
+        file_name=name, position=position, has_64_bit_position=True
     )
     assert Heartbeat.decode(v2, crc_bytes=crc_bytes).position == position
     assert Heartbeat.decode(v2, crc_bytes=crc_bytes).file_name == name
@@ -160,8 +160,8 @@ def test_gtid_events_of_real_servers_are_read():
         tag="mytag",
         number=1,
         transaction_length=285,
-        committed=1_795_187_521_763_176,
-        committed_here=1_795_187_521_763_176,
+        original_commit_microseconds=1_795_187_521_763_176,
+        immediate_commit_microseconds=1_795_187_521_763_176,
     )
     assert Gtid.decode(LONG_TAG_97, crc_bytes=4).tag == "a_much_longer_tag_name_of_32_ch"
 

@@ -76,7 +76,7 @@ def test_algebra_is_that_of_sets(left, right):
     assert members(one.intersect(two)) == model_one & model_two
     assert one.contains(two) == (model_one >= model_two)
     assert one.overlaps(two) == bool(model_one & model_two)
-    assert members(one.only([A, C])) == {m for m in model_one if m[0] in {A, C}}
+    assert members(one.filter_by_uuids([A, C])) == {m for m in model_one if m[0] in {A, C}}
     assert (one == two) == (model_one == model_two)
     assert one.union(two) == two.union(one)
     assert one.union(two).subtract(two) == one.subtract(two)
@@ -147,8 +147,8 @@ def test_runs_are_asked_for_as_in_the_model(pieces, first, more):
     gtids, model = build(pieces)
     asked = {(B, "tag", number) for number in range(first, first + more + 1)}
 
-    assert gtids.contains_run(B, "tag", first, first + more) == (asked <= model)
-    assert gtids.overlaps_run(B, "tag", first, first + more) == bool(asked & model)
+    assert gtids.contains_range(B, "tag", first, first + more) == (asked <= model)
+    assert gtids.overlaps_range(B, "tag", first, first + more) == bool(asked & model)
     assert gtids.contains_gtid(B, "tag", first) == ((B, "tag", first) in model)
 
 

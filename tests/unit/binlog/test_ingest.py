@@ -26,7 +26,7 @@ from kingbus.binlog.errors import (
 )
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import ENTRY_BYTES_MAX, IngestStream, ResumePoint
+from kingbus.binlog.ingest import ENTRY_BYTES_MAX, BinlogStreamParser, ResumePoint
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.state.relay_state import RelayState
 from tests.support.events import MODERN, OLD, BinlogFile, packets_of, query
@@ -144,10 +144,10 @@ def check_against_relay_state(batches, *, epoch=3, session=77):
     """The replicated state machine takes every batch, and sees what the stream saw."""
     state = RelayState()
     begun = ReceiverSession(epoch=epoch, source_uuid="u", term=1, member_id=1)
-    assert state.apply(session, Command(receiver_session=begun)).accepted
+    assert state.apply(session, Command(receiver_session=begun)).is_accepted
     for at, batch in enumerate(batches, session + 1):
         changes = state.apply(at, Command(event_batch=batch.meta), packet_bytes=len(batch.packets))
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
     return state
 
 
@@ -201,7 +201,7 @@ def test_any_cut_gives_the_same_events_and_true_metas(log, data):
     sent = [event for file in files for event in file.sent_from(4)]
     packets = packets_of(sent, length_max=SHORT_PACKETS)
     whole = b"".join(packets)
-    stream = IngestStream(
+    stream = BinlogStreamParser(
         fresh(),
         batch_bytes=data.draw(st.sampled_from([1, 100, 400, 3000, 1 << 20])),
         packet_length_max=SHORT_PACKETS,
@@ -301,7 +301,7 @@ def test_a_corrupt_byte_is_never_visible(log, data):
     )
     whole = bytearray(b"".join(packets))
     whole[data.draw(st.integers(0, len(whole) - 1))] ^= data.draw(st.integers(1, 255))
-    stream = IngestStream(
+    stream = BinlogStreamParser(
         fresh(),
         batch_bytes=data.draw(st.sampled_from([100, 3000])),
         packet_length_max=SHORT_PACKETS,
@@ -328,7 +328,7 @@ def test_garbage_raises_only_the_streams_errors(garbage, where):
     """Any bytes behind a good beginning are waited on or refused with a SourceError."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))[:where]
-    stream = IngestStream(fresh())
+    stream = BinlogStreamParser(fresh())
     stream.receive(b"".join(packets) + garbage)
     with contextlib.suppress(SourceError):
         for _ in range(5):
@@ -343,7 +343,7 @@ def test_open_transaction_is_buffered_until_it_ends_or_the_batch_is_full():
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     file.transaction(A, 2, [BEGIN, rows(500), rows(500), rows(500), XID])
     packets = packets_of(file.sent_from(4))
-    stream = IngestStream(fresh(), batch_bytes=1100)
+    stream = BinlogStreamParser(fresh(), batch_bytes=1100)
 
     (first,) = ingest(stream, packets[:10])
     assert first.meta.end_position == file.events[6].end and not first.meta.ends_in_transaction
@@ -364,7 +364,7 @@ def test_undersized_event_batch_is_emitted_only_when_the_binlog_stream_is_idle()
     for number in range(1, 200):
         file.transaction(A, number, insert())
     packets = packets_of(file.sent_from(4))
-    stream = IngestStream(fresh(), batch_bytes=4000)
+    stream = BinlogStreamParser(fresh(), batch_bytes=4000)
     batches = []
     for packet in packets:
         stream.receive(packet)
@@ -392,7 +392,7 @@ def test_events_near_the_16_mib_packet_limit_are_ingested_with_bounded_memory(si
     parts = [(EventType.WRITE_ROWS, bytes(size - 19 - file.crc_bytes)) for size in sizes]
     file.transaction(A, 2, [BEGIN, *parts, XID]).transaction(A, 3, insert())
     whole = b"".join(packets_of(file.sent_from(4)))
-    stream, batches, held = IngestStream(fresh(), first_rotate_has_crc=crc), [], 0
+    stream, batches, held = BinlogStreamParser(fresh(), first_rotate_has_crc=crc), [], 0
     for at in range(0, len(whole), 100_000):
         stream.receive(whole[at : at + 100_000])
         batches += stream.take(idle=at % 3 == 0)
@@ -406,19 +406,19 @@ def test_events_near_the_16_mib_packet_limit_are_ingested_with_bounded_memory(si
     assert events == [e.event for e in file.events]
     state = check_against_relay_state(batches)
     assert state.visible.position == file.position
-    assert len(stream.free()) < 4 << 20, "the memory of a large packet is given back"
+    assert len(stream.get_write_buffer()) < 4 << 20, "the memory of a large packet is given back"
 
 
 def test_ingest_stream_discards_further_input_after_an_error():
     """What is still read after an error finds room, however much it is, and is not looked at."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))
-    stream = IngestStream(fresh())
+    stream = BinlogStreamParser(fresh())
     stream.receive(b"".join(packets) + b"\1\0\0\x77\0")
     assert events_of(stream.take(idle=True)) == [e.event for e in file.events]
     for _ in range(60):
-        room = stream.free()
-        stream.wrote(len(room))
+        room = stream.get_write_buffer()
+        stream.commit_written_bytes(len(room))
         with pytest.raises(MalformedStreamError):
             stream.take(idle=False)
 
@@ -428,7 +428,9 @@ def test_previous_gtids_event_larger_than_one_packet_is_a_fatal_error():
     file = BinlogFile("bin.1").format_description()
     file.add(EventType.PREVIOUS_GTIDS, bytes(SHORT_PACKETS * 2))
     packets = packets_of(file.sent_from(4), length_max=SHORT_PACKETS)
-    batches, error = failure_of(IngestStream(fresh(), packet_length_max=SHORT_PACKETS), packets)
+    batches, error = failure_of(
+        BinlogStreamParser(fresh(), packet_length_max=SHORT_PACKETS), packets
+    )
     assert isinstance(error, EventTooLargeError) and error.fatal and not batches
 
 
@@ -440,7 +442,7 @@ def test_the_checksum_of_a_large_event_is_checked():
     for at in (30, 300, 600, len(large) - 2):
         broken = bytearray(large)
         broken[at] ^= 4
-        stream = IngestStream(fresh(), packet_length_max=SHORT_PACKETS)
+        stream = BinlogStreamParser(fresh(), packet_length_max=SHORT_PACKETS)
         _, error = failure_of(stream, [*packets[:5], bytes(broken), *packets[6:]])
         assert isinstance(error, ChecksumMismatchError)
 
@@ -459,7 +461,9 @@ def three_transactions(**facts):
 def test_a_resume_by_position_compares_the_resent_transaction_and_stores_it_only_once(crc):
     """The last stored transaction is sent again, compared, and not stored twice."""
     file = three_transactions(crc=crc)
-    held = ingest(IngestStream(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4)))
+    held = ingest(
+        BinlogStreamParser(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4))
+    )
     executed = GtidSet()
     executed.add(A, "", 1, 3)
     point = resume_in(file, file.position, held, executed=executed)
@@ -467,7 +471,7 @@ def test_a_resume_by_position_compares_the_resent_transaction_and_stores_it_only
     file.transaction(A, 4, insert()).rotate("bin.8")
     follow = BinlogFile("bin.8", crc=crc).begin(executed.union(GtidSet.parse("")))
     batches = ingest(
-        IngestStream(point, first_rotate_has_crc=crc),
+        BinlogStreamParser(point, first_rotate_has_crc=crc),
         packets_of([*file.sent_from(point.dump_position), *follow.sent_from(4)]),
     )
 
@@ -480,18 +484,18 @@ def test_a_resume_by_position_compares_the_resent_transaction_and_stores_it_only
 def test_a_resume_from_the_start_of_a_file_drops_the_repeated_header_events():
     """When only the file's beginning is held, its two events come again and are dropped."""
     file = BinlogFile("bin.7").begin()
-    held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    held = ingest(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
     for dump_position in (4, file.position):
         again = BinlogFile("bin.7").begin().transaction(A, 1, insert())
         point = resume_in(file, file.position, held, dump_position=dump_position)
-        batches = ingest(IngestStream(point), packets_of(again.sent_from(dump_position)))
+        batches = ingest(BinlogStreamParser(point), packets_of(again.sent_from(dump_position)))
         assert events_of(batches) == [e.event for e in again.events[2:]]
 
 
 def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
     """Other events in place of the last transaction, or none, stop the receiver for good."""
     file = three_transactions()
-    held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    held = ingest(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
     point = resume_in(file, file.position, held)
 
     other = BinlogFile("bin.7").begin()
@@ -512,7 +516,7 @@ def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
         [*shorter.sent_from(point.dump_position), shorter.heartbeat(shorter.position)],
         [*shorter.sent_from(point.dump_position), *next_file.sent_from(4)],
     ):
-        stream = IngestStream(point)
+        stream = BinlogStreamParser(point)
         batches, error = failure_of(stream, packets_of(sent))
         assert isinstance(error, SourceLostTailError) and error.fatal
         assert not batches
@@ -521,16 +525,18 @@ def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
 def test_binlog_with_a_known_name_but_another_creation_time_raises_different_file_error():
     """The time in its FORMAT_DESCRIPTION tells it apart, on resume and when it comes later."""
     file = three_transactions()
-    held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    held = ingest(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
     other = three_transactions(created=1_800_000_000)
     point = resume_in(file, file.position, held)
-    _, error = failure_of(IngestStream(point), packets_of(other.sent_from(point.dump_position)))
+    _, error = failure_of(
+        BinlogStreamParser(point), packets_of(other.sent_from(point.dump_position))
+    )
     assert isinstance(error, DifferentFileError) and not error.fatal
 
-    point = fresh(held_files={"bin.7": file.created})
-    _, error = failure_of(IngestStream(point), packets_of(other.sent_from(4)))
+    point = fresh(creation_time_by_stored_file={"bin.7": file.created})
+    _, error = failure_of(BinlogStreamParser(point), packets_of(other.sent_from(4)))
     assert isinstance(error, DifferentFileError)
-    _, error = failure_of(IngestStream(point), packets_of(file.sent_from(4)))
+    _, error = failure_of(BinlogStreamParser(point), packets_of(file.sent_from(4)))
     assert isinstance(error, MalformedStreamError)
 
 
@@ -542,11 +548,11 @@ def test_gtid_dump_that_skips_the_start_of_a_binlog_records_a_gap():
     for v2 in (True, False):
         executed = GtidSet()
         executed.add(A, "", 1, 2)
-        stream = IngestStream(fresh(executed=executed))
+        stream = BinlogStreamParser(fresh(executed=executed))
         packets = packets_of([*sent[:3], file.heartbeat(skipped_to, v2=v2), *sent[13:]])
         batches = ingest(stream, packets)
 
-        assert stream.quiet_heartbeats == 0, "the source has more to say"
+        assert stream.idle_heartbeat_count == 0, "the source has more to say"
         assert [b.meta.gap_before for b in batches] == [0, skipped_to - file.events[1].end]
         assert batches[1].meta.start_position == skipped_to
         assert events_of(batches) == [e.event for e in file.events[:2] + file.events[12:]]
@@ -563,7 +569,7 @@ def test_gtid_dump_of_a_partly_stored_binlog_drops_events_that_are_already_store
     point = fresh(file_name="bin.7", position=known, file_created=file.created, executed=executed)
     sent = list(file.sent_from(4))
     (batch,) = ingest(
-        IngestStream(point), packets_of([*sent[:3], file.heartbeat(known), *sent[8:]])
+        BinlogStreamParser(point), packets_of([*sent[:3], file.heartbeat(known), *sent[8:]])
     )
     assert (batch.meta.start_position, batch.meta.gap_before) == (known, 0)
 
@@ -572,7 +578,7 @@ def test_gtid_dump_of_a_partly_stored_binlog_drops_events_that_are_already_store
     executed.add(A, "", 1, 2)
     point = fresh(file_name="bin.7", position=known, file_created=file.created, executed=executed)
     (batch,) = ingest(
-        IngestStream(point), packets_of([*sent[:3], file.heartbeat(beyond), *sent[13:]])
+        BinlogStreamParser(point), packets_of([*sent[:3], file.heartbeat(beyond), *sent[13:]])
     )
     assert (batch.meta.start_position, batch.meta.gap_before) == (beyond, beyond - known)
 
@@ -585,12 +591,12 @@ def test_heartbeat_events_are_not_stored_and_create_no_gap(v2):
     sent = [*file.sent_from(4), beat, beat]
     file.transaction(A, 2, insert())
     sent += [e.event for e in file.events[7:]] + [file.heartbeat(file.position, v2=v2)]
-    stream = IngestStream(fresh())
+    stream = BinlogStreamParser(fresh())
     batches = ingest(stream, packets_of(sent))
 
     assert events_of(batches) == [e.event for e in file.events]
     assert not any(batch.meta.gap_before for batch in batches)
-    assert stream.quiet_heartbeats == 3
+    assert stream.idle_heartbeat_count == 3
     check_against_relay_state(batches)
 
 
@@ -598,14 +604,16 @@ def test_heartbeat_events_are_not_stored_and_create_no_gap(v2):
 def test_binlog_positions_continue_past_four_gigabytes(crc):
     """The 32 bits in the headers wrap; an event that ends exactly there is no artificial one."""
     file = BinlogFile("bin.7", crc=crc).begin()
-    held = ingest(IngestStream(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4)))
+    held = ingest(
+        BinlogStreamParser(fresh(), first_rotate_has_crc=crc), packets_of(file.sent_from(4))
+    )
     file.position = start = (1 << 32) - 200
     before = len(file.events)
     fill = 200 - 19 - file.crc_bytes
     file.add(EventType.IGNORABLE, bytes(fill)).transaction(A, 1, insert())
     point = resume_in(file, start, held, dump_position=start)
     (batch,) = ingest(
-        IngestStream(point, first_rotate_has_crc=crc), packets_of(file.sent_from(start))
+        BinlogStreamParser(point, first_rotate_has_crc=crc), packets_of(file.sent_from(start))
     )
 
     assert file.events[before].end == 1 << 32
@@ -613,7 +621,8 @@ def test_binlog_positions_continue_past_four_gigabytes(crc):
     v1 = file.heartbeat(file.position, v2=False)
     point = resume_in(file, start, held, dump_position=start)
     assert ingest(
-        IngestStream(point, first_rotate_has_crc=crc), packets_of([*file.sent_from(start), v1])
+        BinlogStreamParser(point, first_rotate_has_crc=crc),
+        packets_of([*file.sent_from(start), v1]),
     ) == [batch]
 
 
@@ -626,7 +635,7 @@ def test_recorded_gap_lists_the_missing_gtids():
     executed = GtidSet()
     executed.add(A, "", 1, 5)
     follow = BinlogFile("bin.2").begin(executed)
-    stream = IngestStream(fresh())
+    stream = BinlogStreamParser(fresh())
     batches, error = failure_of(stream, packets_of([*file.sent_from(4), *follow.sent_from(4)]))
 
     assert isinstance(error, GapError) and error.fatal
@@ -641,13 +650,13 @@ def test_eof_and_error_packets_end_the_stream_after_all_complete_events():
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))
     eof = bytes((5, 0, 0, len(packets) + 1)) + b"\xfe\0\0\2\0"
-    batches, error = failure_of(IngestStream(fresh()), [*packets, eof])
+    batches, error = failure_of(BinlogStreamParser(fresh()), [*packets, eof])
     assert isinstance(error, StreamEndedError) and not error.fatal
     assert events_of(batches) == [e.event for e in file.events]
 
     text = b"\xff\xd4\x04#HY000the source purged required binary logs"
     err = bytes((len(text), 0, 0, len(packets) + 1)) + text
-    batches, error = failure_of(IngestStream(fresh()), [*packets, err])
+    batches, error = failure_of(BinlogStreamParser(fresh()), [*packets, err])
     assert isinstance(error, FatalSourceErrorPacket) and error.code == 1236
     assert "purged" in str(error) and len(events_of(batches)) == len(file.events)
 
@@ -663,7 +672,7 @@ def test_transactions_before_an_error_are_delivered():
         ([*packets[:15], corrupt, *packets[16:]], ChecksumMismatchError),
         ([*packets[:15], *packets[16:]], MalformedStreamError),
     ):
-        batches, error = failure_of(IngestStream(fresh()), sent)
+        batches, error = failure_of(BinlogStreamParser(fresh()), sent)
         assert isinstance(error, kind)
         assert events_of(batches) == [e.event for e in file.events[:12]]
 
@@ -674,9 +683,9 @@ def test_wrong_packet_sequence_number_is_rejected():
     for number in range(1, 120):
         file.transaction(A, number, insert())
     packets = packets_of(file.sent_from(4))
-    assert len(events_of(ingest(IngestStream(fresh()), packets))) == len(file.events)
+    assert len(events_of(ingest(BinlogStreamParser(fresh()), packets))) == len(file.events)
 
-    _, error = failure_of(IngestStream(fresh()), packets[:300] + packets[301:])
+    _, error = failure_of(BinlogStreamParser(fresh()), packets[:300] + packets[301:])
     assert isinstance(error, MalformedStreamError) and "sequence" in str(error)
 
 
@@ -686,10 +695,10 @@ def test_anonymous_transactions_are_rejected_in_gtid_mode(version):
     file = BinlogFile("bin.1", version=version).begin().transaction(A, 1, insert())
     file.transaction(b"", 0, insert()).transaction(b"", 0, insert())
     packets = packets_of(file.sent_from(4))
-    _, error = failure_of(IngestStream(fresh()), packets)
+    _, error = failure_of(BinlogStreamParser(fresh()), packets)
     assert isinstance(error, AnonymousTransactionError) and error.fatal
 
-    batches = ingest(IngestStream(fresh(gtid_mode=False)), packets)
+    batches = ingest(BinlogStreamParser(fresh(gtid_mode=False)), packets)
     assert [(r.uuid, r.first, r.last) for r in batches[0].meta.gtid_runs] == [
         (A, 1, 1),
         (b"", 1, 2),
@@ -713,7 +722,7 @@ def test_unknown_event_types_of_newer_servers_are_relayed_unchanged(version, gti
     file.transaction(A, 5, insert()).add(*FUTURE).rotate("bin.2")
     packets = packets_of(file.sent_from(4), length_max=SHORT_PACKETS)
     for batch_bytes in (1 << 20, 150):
-        stream = IngestStream(
+        stream = BinlogStreamParser(
             fresh(gtid_mode=gtid_mode), batch_bytes=batch_bytes, packet_length_max=SHORT_PACKETS
         )
         batches = ingest(stream, packets)
@@ -738,7 +747,7 @@ def test_group_replication_events_form_transactions(version):
     file.transaction(A, 2, [context, *insert()]).transaction(A, 3, [view])
     packets = packets_of(file.sent_from(4))
     for batch_bytes in (1 << 20, 100):
-        batches = ingest(IngestStream(fresh(), batch_bytes=batch_bytes), packets)
+        batches = ingest(BinlogStreamParser(fresh(), batch_bytes=batch_bytes), packets)
         assert events_of(batches) == [e.event for e in file.events]
         state = check_against_relay_state(batches)
         assert list(state.executed.runs()) == [(A, "", 1, 3)]
@@ -748,7 +757,7 @@ def test_group_replication_events_form_transactions(version):
 def test_an_unknown_gtid_event_type_of_a_newer_server_is_a_fatal_error():
     """What follows it would be a transaction that nobody counts."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert()).add(*FUTURE).add(*BEGIN)
-    _, error = failure_of(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    _, error = failure_of(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
 
     assert isinstance(error, AnonymousTransactionError) and error.fatal
 
@@ -760,11 +769,11 @@ def test_a_source_without_gtid_events_is_ingested_by_position_but_refused_in_gti
         file.add(*part)
     file.add(EventType.QUERY, query(b"DROP TABLE " + b"t" * 500))
     packets = packets_of(file.sent_from(4), length_max=SHORT_PACKETS)
-    _, error = failure_of(IngestStream(fresh(), packet_length_max=SHORT_PACKETS), packets)
+    _, error = failure_of(BinlogStreamParser(fresh(), packet_length_max=SHORT_PACKETS), packets)
     assert isinstance(error, AnonymousTransactionError)
 
     for batch_bytes in (1, 400, 1 << 20):
-        stream = IngestStream(
+        stream = BinlogStreamParser(
             fresh(gtid_mode=False), packet_length_max=SHORT_PACKETS, batch_bytes=batch_bytes
         )
         batches = ingest(stream, packets)
@@ -778,7 +787,7 @@ def test_heartbeat_publishes_a_new_header_only_binlog_of_a_source_without_gtids(
     """Such a file of 5.6 has one event, and a heartbeat shows that no other is on its way."""
     file = BinlogFile("bin.1", version=OLD).format_description()
     sent = [*file.sent_from(4), file.heartbeat(file.position)]
-    batches = ingest(IngestStream(fresh(gtid_mode=False)), packets_of(sent))
+    batches = ingest(BinlogStreamParser(fresh(gtid_mode=False)), packets_of(sent))
 
     assert check_against_relay_state(batches).visible.position == file.position
 
@@ -789,7 +798,7 @@ def test_duplicate_gtid_in_the_binlog_stream_is_a_fatal_error():
     executed = GtidSet()
     executed.add(A, "", 1, 1)
     batches, error = failure_of(
-        IngestStream(fresh(executed=executed)), packets_of(file.sent_from(4))
+        BinlogStreamParser(fresh(executed=executed)), packets_of(file.sent_from(4))
     )
     assert isinstance(error, InconsistentTransactionError) and error.fatal and not batches
 
@@ -800,7 +809,7 @@ def test_binlog_that_ends_inside_a_transaction_raises_inconsistent_transaction_e
     file.transaction(A, 1, [BEGIN, rows(20)], closed=False)
     follow = BinlogFile("bin.2", version=OLD).begin()
     _, error = failure_of(
-        IngestStream(fresh()), packets_of([*file.sent_from(4), *follow.sent_from(4)])
+        BinlogStreamParser(fresh()), packets_of([*file.sent_from(4), *follow.sent_from(4)])
     )
     assert isinstance(error, InconsistentTransactionError)
 
@@ -814,7 +823,7 @@ def test_transaction_whose_size_differs_from_its_gtid_events_length_is_rejected(
             uuid, number, tag, size + r
         )
         file.transaction(A, 1, insert()).transaction(A, 2, insert())
-        stream = IngestStream(fresh())
+        stream = BinlogStreamParser(fresh())
         _, error = failure_of(
             stream, packets_of([*file.sent_from(4), *file.rotate("x").sent_from(4)])
         )
@@ -824,10 +833,10 @@ def test_transaction_whose_size_differs_from_its_gtid_events_length_is_rejected(
 def test_dump_starting_at_another_position_than_requested_is_rejected():
     """Another file or position in the first rotate event is refused."""
     file = three_transactions()
-    held = ingest(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    held = ingest(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
     point = resume_in(file, file.position, held)
     for sent in (file.sent_from(4), BinlogFile("bin.8").begin().sent_from(4)):
-        _, error = failure_of(IngestStream(point), packets_of(sent))
+        _, error = failure_of(BinlogStreamParser(point), packets_of(sent))
         assert isinstance(error, MalformedStreamError)
 
 
@@ -836,7 +845,7 @@ def test_events_with_a_wrong_position_or_size_are_rejected():
     file = BinlogFile("bin.1").begin()
     file.position += 10
     file.transaction(A, 1, insert())
-    _, error = failure_of(IngestStream(fresh()), packets_of(file.sent_from(4)))
+    _, error = failure_of(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
     assert isinstance(error, MalformedStreamError) and "says" in str(error)
 
     file = BinlogFile("bin.1").begin()
@@ -844,7 +853,7 @@ def test_events_with_a_wrong_position_or_size_are_rejected():
         odd = artificial.build_event(
             EventType.QUERY, query(b"x"), server_id=1, crc=True, flags=flags
         )
-        _, error = failure_of(IngestStream(fresh()), packets_of([*file.sent_from(4), odd]))
+        _, error = failure_of(BinlogStreamParser(fresh()), packets_of([*file.sent_from(4), odd]))
         assert isinstance(error, MalformedStreamError)
 
 
@@ -854,14 +863,14 @@ def test_resume_compares_a_resent_multi_packet_transaction_with_the_stored_copy(
     file.transaction(A, 1, [(EventType.QUERY, query(b"CREATE" + b" " * 1000))])
     options = {"packet_length_max": SHORT_PACKETS}
     packets = packets_of(file.sent_from(4), length_max=SHORT_PACKETS)
-    held = ingest(IngestStream(fresh(), **options), packets)
+    held = ingest(BinlogStreamParser(fresh(), **options), packets)
     point = resume_in(file, file.position, held)
     other = BinlogFile("bin.1").begin()
     other.transaction(A, 1, [(EventType.QUERY, query(b"CREATE" + b"-" * 1000))])
     for sent, is_same in ((file, True), (other, False)):
         sent.transaction(A, 2, insert())
         packets = packets_of(sent.sent_from(point.dump_position), length_max=SHORT_PACKETS)
-        stream = IngestStream(point, **options)
+        stream = BinlogStreamParser(point, **options)
         if is_same:
             assert len(events_of(ingest(stream, packets))) == 5
         else:

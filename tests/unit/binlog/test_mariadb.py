@@ -10,7 +10,7 @@ from kingbus.binlog.errors import (
     DifferentFileError,
     DumpStartsMidFileError,
     FatalSourceErrorPacket,
-    FileHeadReceivedError,
+    FirstEventsReceivedError,
     GapError,
     InconsistentTransactionError,
     MalformedEventError,
@@ -23,19 +23,19 @@ from kingbus.binlog.errors import (
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import query_text
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
-from kingbus.binlog.ingest import IngestStream, ResumePoint
+from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
 from kingbus.binlog.mariadb import MariaDBGtid, build_artificial_gtid_list, decode_gtid_list
-from kingbus.binlog.mariadb_compat import replacement, unsupported_event_types
+from kingbus.binlog.mariadb_compat import build_replacement_event, unsupported_event_types
 from kingbus.binlog.mariadb_gtid import (
     MalformedPositionError,
-    Position,
+    MariadbGtidPosition,
     make_domain_server_key,
     split_domain_server_key,
 )
 from kingbus.binlog.mariadb_order import format_gtid_binlog_state
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, ReceiverSession
-from kingbus.servers.wire.commands import by_gtid
+from kingbus.servers.wire.commands import to_gtid_resume_point
 from kingbus.state.relay_state import RelayState
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, XID, MariaDBFile, some_of_everything
@@ -64,19 +64,19 @@ def test_sets_of_mariadb_survive_text_and_bytes(parts):
 @given(st.dictionaries(st.integers(0, 3), st.tuples(st.integers(1, 3), NUMBERS)))
 def test_a_position_is_the_end_of_each_domain(last):
     """As text, and as the end of a set, whoever of the domain's servers wrote the rest of it."""
-    position = Position(last)
-    assert Position.parse(str(position)) == position
+    position = MariadbGtidPosition(last)
+    assert MariadbGtidPosition.parse(str(position)) == position
     made = gtids(str(position))
     for domain, (server, number) in last.items():
         made.add(
             make_domain_server_key(domain, server + 1), "", 1, number - 1
         ) if number > 1 else None
-    assert Position.of(made) == position
+    assert MariadbGtidPosition.from_gtid_set(made) == position
     assert position.contains(made)
     beyond = {domain: (1, number + 1) for domain, (_, number) in last.items()}
-    assert Position(beyond).covers(position)
-    assert not last or not position.covers(Position(beyond))
-    assert Position(beyond).domains_ahead_of(position) == Position(beyond)
+    assert MariadbGtidPosition(beyond).covers(position)
+    assert not last or not position.covers(MariadbGtidPosition(beyond))
+    assert MariadbGtidPosition(beyond).domains_ahead_of(position) == MariadbGtidPosition(beyond)
 
 
 @pytest.mark.parametrize("text", ["0-1", "0-1-0", "0-1-x", "4294967296-1-1", "0-1-5..4", "0-1-5-6"])
@@ -85,7 +85,7 @@ def test_malformed_mariadb_gtid_is_quoted_in_the_error(text):
     with pytest.raises(MalformedGtidSetError, match=r"0-1|4294967296"):
         gtids(text)
     with pytest.raises(MalformedPositionError, match="domain-server-sequence"):
-        Position.parse(text)
+        MariadbGtidPosition.parse(text)
 
 
 def test_gtids_are_written_as_mariadb_writes_them():
@@ -94,7 +94,10 @@ def test_gtids_are_written_as_mariadb_writes_them():
     assert str(gtids(f"0-1-5,{uuid}")) in {f"0-1-5,{uuid}", f"{uuid},0-1-5"}
     assert format_gtid(make_domain_server_key(7, 2101), "", 9) == "7-2101-9"
     several = gtids("0-1-3..5:8..9,0-2-5,1-1-1")
-    assert format_gtid_binlog_state(several, Position.of(several)) == "0-2-5,0-1-9,1-1-1"
+    assert (
+        format_gtid_binlog_state(several, MariadbGtidPosition.from_gtid_set(several))
+        == "0-2-5,0-1-9,1-1-1"
+    )
 
 
 # Events -----------------------------------------------------------------------------------------
@@ -118,9 +121,9 @@ def test_events_captured_from_mariadb_are_parsed() -> None:
     assert (gtid.domain, gtid.server, gtid.sequence, gtid.flags) == (0, 2101, 9, 0x0C)
     assert not decode_gtid_list(EMPTY_LIST_CAPTURED, crc_bytes=4)
     assert str(decode_gtid_list(FAKE_LIST_CAPTURED, crc_bytes=4)) == "0-2101-9"
-    position = Position.parse("0-2101-9")
+    position = MariadbGtidPosition.parse("0-2101-9")
     assert build_artificial_gtid_list(position, 552, server_id=2101, crc=True) == FAKE_LIST_CAPTURED
-    begin = replacement(GTID_CAPTURED, 0, crc=True)
+    begin = build_replacement_event(GTID_CAPTURED, 0, crc=True)
     assert begin is not None and query_text(begin, crc_bytes=4) == b"BEGIN"
     for size in range(len(EMPTY_LIST_CAPTURED) - 4):
         with pytest.raises(MalformedEventError):
@@ -138,7 +141,7 @@ def test_dummy_events_for_older_replicas_have_the_same_length_as_the_replaced_ev
     for stored in some_of_everything(crc=crc).events:
         if not table[stored.event[4]]:
             continue
-        made = replacement(stored.event, capability, crc=crc)
+        made = build_replacement_event(stored.event, capability, crc=crc)
         if made is None:
             assert capability >= 2
             continue
@@ -177,7 +180,7 @@ def fresh(**changed):
 
 def ingest(resume, events, *, piece=1 << 20, batch_bytes=1 << 20, crc=True):
     data = b"".join(packets_of(events))
-    stream = IngestStream(resume, batch_bytes=batch_bytes, first_rotate_has_crc=crc)
+    stream = BinlogStreamParser(resume, batch_bytes=batch_bytes, first_rotate_has_crc=crc)
     batches = []
     for at in range(0, len(data), piece):
         stream.receive(data[at : at + piece])
@@ -226,7 +229,7 @@ def applied(batches, *, state=None, flavor="mariadb", start_set=None):
         start_set=(start_set or GtidSet()).encode(),
     )
     changes = state.apply(state.index + 1, Command(receiver_session=session))
-    assert changes.accepted, changes.reason
+    assert changes.is_accepted, changes.reason
     number = state.session
     for sequence, batch in enumerate(batches):
         meta = batch.meta
@@ -234,7 +237,7 @@ def applied(batches, *, state=None, flavor="mariadb", start_set=None):
         changes = state.apply(
             state.index + 1, Command(event_batch=meta), packet_bytes=len(batch.packets)
         )
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
     return state
 
 
@@ -246,7 +249,7 @@ def test_resume_by_position_continues_the_file_without_losing_or_repeating_event
         rotate = artificial.fake_rotate(file.name, 4, server_id=1, crc=True)
         state = applied(ingest(fresh(), [rotate, *whole]))
         session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-        assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+        assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
         point = state.resume_point()
         assert point.by_position
         batches = ingest(point, file.sent_from(point.dump_position))
@@ -273,12 +276,12 @@ def test_same_named_binlog_of_another_server_is_never_appended_to_the_stored_bin
     """Its name and start time are equal. Wherever its next transaction lies, before the stored end,
     exactly up to it, across it or after it, none of it is left out or joined to the held file."""
     held = padded(40, 900)
-    point = by_gtid(resumed(held))
+    point = to_gtid_resume_point(resumed(held))
     for size in (*range(0, 920, 23), 402, 404, 406, 898, 902, 931):
         other = padded(40, size, 400, 40)
         # The second is a source that does not leave out what the relay has.
         for sent in (other.sent_to(point.executed), other.sent_from(4)):
-            stream = IngestStream(point, packet_length_max=length_max)
+            stream = BinlogStreamParser(point, packet_length_max=length_max)
             stream.receive(b"".join(packets_of(sent, length_max=length_max)))
             with pytest.raises(DifferentFileError):
                 stream.take(idle=True)
@@ -298,7 +301,7 @@ def test_same_named_binlog_of_another_server_is_detected_by_header_length_or_con
         [*closed.sent_to(point.executed), *following(point.executed)],
     ):
         with pytest.raises(DifferentFileError):
-            ingest(by_gtid(point), sent)
+            ingest(to_gtid_resume_point(point), sent)
     *head, event = list(padded(40, 900).sent_from(point.dump_position))[:3]
     with pytest.raises(SourceLostTailError):
         ingest(point, [*head, event[2:]])
@@ -309,7 +312,9 @@ def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     file = some_of_everything()
     skipped = next(e.start for e in file.events if e.gtid is not None and e.gtid[2] == 4)
     had = gtids("0-1-3")
-    told = build_artificial_gtid_list(Position.of(had), skipped, server_id=1, crc=True)
+    told = build_artificial_gtid_list(
+        MariadbGtidPosition.from_gtid_set(had), skipped, server_id=1, crc=True
+    )
     head = [event.event for event in file.events[:3]]
     tail = [event.event for event in file.events if event.start >= skipped]
     rotate = artificial.fake_rotate(file.name, 4, server_id=1, crc=True)
@@ -323,10 +328,10 @@ def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     more[0].position, more[0].events = file.position, []
     more[0].insert(8)
     told = build_artificial_gtid_list(
-        Position.of(state.executed), file.position, server_id=1, crc=True
+        MariadbGtidPosition.from_gtid_set(state.executed), file.position, server_id=1, crc=True
     )
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-    assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+    assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     grown = [event.event for event in more[0].events]
     batches = ingest(state.resume_point(), [rotate, *head, told, *grown])
     state = applied(batches, state=state)
@@ -350,7 +355,7 @@ def test_a_start_between_domains_takes_what_each_lacks(domains, cuts, piece):
     had = gtids(",".join(f"{domain}-1-{end}" for domain, end in enumerate(ends) if end))
     batches = ingest(fresh(executed=had.copy()), file.sent_to(had), piece=piece)
     state = applied(batches, start_set=had)
-    assert Position.of(state.executed).last == {
+    assert MariadbGtidPosition.from_gtid_set(state.executed).last == {
         domain: (1, last) for domain, last in enumerate(numbers) if last
     }
     held = [
@@ -362,13 +367,13 @@ def test_a_start_between_domains_takes_what_each_lacks(domains, cuts, piece):
         assert event.end <= row.end_position
         assert not any(gap.start < event.end and event.start < gap.end for gap in row.gaps)
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-    assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+    assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     executed = state.executed.copy()
     file.insert(numbers[0] + 1, domain=0)
     point = state.resume_point()
     sent = file.sent_from(point.dump_position) if point.by_position else file.sent_to(executed)
     state = applied(ingest(point, sent), state=state)
-    assert Position.of(state.executed).last[0] == (1, numbers[0] + 1)
+    assert MariadbGtidPosition.from_gtid_set(state.executed).last[0] == (1, numbers[0] + 1)
 
 
 @pytest.mark.parametrize("crc", [True, False])
@@ -383,7 +388,7 @@ def test_dump_of_an_encrypted_binlog_is_stored_with_its_start_encryption_event(c
     assert kept == b"".join(event.event for event in file.events)
     # From a later position there are copies of both events at first, which have no position.
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-    assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+    assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     point = state.resume_point()
     file.insert(3)
     sent = list(file.sent_from(point.dump_position))
@@ -399,7 +404,7 @@ def test_a_missing_transaction_in_a_dump_by_position_is_an_error():
     file = MariaDBFile().begin().insert(1)
     state = applied(ingest(fresh(), file.sent_from(4)))
     session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-    assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+    assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
     point = state.resume_point()
     assert point.by_position
     later = MariaDBFile("mdb-bin.000002").begin(gtids("0-1-1")).insert(2).insert(3)
@@ -445,16 +450,16 @@ def test_if_a_dump_starts_mid_file_the_file_header_is_first_fetched_by_position(
             ingest(fresh(executed=had.copy()), file.begun_inside(begins, had))
         assert caught.value.file_name == file.name
 
-        stream = IngestStream(fresh(executed=had.copy()), head_only=True)
+        stream = BinlogStreamParser(fresh(executed=had.copy()), head_only=True)
         stream.receive(b"".join(packets_of(file.sent_from(4))))
         batches = stream.take(idle=True)
-        with pytest.raises(FileHeadReceivedError):
+        with pytest.raises(FirstEventsReceivedError):
             stream.take(idle=True)
         state = applied(batches, start_set=had)
         assert state.visible.position == head
 
         session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
-        assert state.apply(state.index + 1, Command(receiver_session=session)).accepted
+        assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
         point = state.resume_point()
         sent = file.sent_from(head) if point.by_position else file.begun_inside(begins, had)
         assert point.by_position == (not had)
@@ -476,7 +481,7 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
         ingest(fresh(), file.sent_from(4))
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
     with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after number 5"):
-        ingest(fresh(may_fall=False), file.sent_from(4))
+        ingest(fresh(allows_out_of_order_sequences=False), file.sent_from(4))
     with pytest.raises(GapError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
     assert ingest(fresh(), [*file.sent_from(4), *following([(0, 1, 5), (0, 2, 4)])])
@@ -519,15 +524,15 @@ def test_server_flavor_is_taken_from_the_first_binlog_file():
     )
     # While nothing is held there is nothing that would not fit.
     empty = RelayState()
-    assert empty.apply(1, Command(receiver_session=session)).accepted
+    assert empty.apply(1, Command(receiver_session=session)).is_accepted
     session.flavor = "mariadb"
-    assert empty.apply(2, Command(receiver_session=session)).accepted
+    assert empty.apply(2, Command(receiver_session=session)).is_accepted
     assert empty.flavor == ""
 
 
 def test_gtid_event_too_long_to_be_replaced_by_begin_is_malformed():
     longest = GTID_CAPTURED[:38] + bytes(257)
-    begin = replacement(longest, 0, crc=False)
+    begin = build_replacement_event(longest, 0, crc=False)
     assert begin is not None and len(begin) == len(longest)
     with pytest.raises(MalformedEventError):
-        replacement(longest + b"\0", 0, crc=False)
+        build_replacement_event(longest + b"\0", 0, crc=False)

@@ -15,8 +15,8 @@ CAPACITY = 1 << 20
 
 def buffer_of(data: bytes) -> ReceiveBuffer:
     buffer = ReceiveBuffer(bytes_usual=CAPACITY, bytes_max=CAPACITY)
-    buffer.free()[: len(data)] = data
-    buffer.wrote(len(data))
+    buffer.get_write_buffer()[: len(data)] = data
+    buffer.commit_written_bytes(len(data))
     return buffer
 
 
@@ -45,7 +45,7 @@ def walks(buffer: ReceiveBuffer, data: bytes, until: Sequence[int]) -> int:
     """Walks piece by piece and compares each; how many packets there were."""
     at = count = 0
     for limit in until:
-        offsets, stop = buffer.walk(at, limit)
+        offsets, stop = buffer.find_complete_packets(at, limit)
         assert (offsets.tolist(), stop) == by_lengths(data, at, limit)
         at, count = stop, count + len(offsets)
     return count
@@ -85,7 +85,7 @@ def test_packet_offsets_of_many_small_events_are_found_without_walking_each_leng
         for at in range(5000)
     )
     buffer = buffer_of(data)
-    buffer.walk(0, 1000)
+    buffer.find_complete_packets(0, 1000)
     guessed, stop = buffer._guess(0, len(data) - PACKET_HEADER_BYTES + 1)
     offsets, _ = by_lengths(data, 0, len(data))
     assert buffer._is_dense
@@ -103,11 +103,11 @@ def test_stale_bytes_after_the_end_of_the_buffer_are_not_parsed_as_packets() -> 
     """What an earlier life of the memory left there is no packet."""
     packet = event_packet(b"x")
     buffer = buffer_of(packet * 2000)
-    buffer.walk(0, 10 * len(packet))
+    buffer.find_complete_packets(0, 10 * len(packet))
     buffer.base = buffer.end
-    buffer.free()[: 1000 * len(packet)] = packet * 1000
-    buffer.wrote(1000 * len(packet) - 1)
-    offsets, stop = buffer.walk(0, len(buffer.data))
+    buffer.get_write_buffer()[: 1000 * len(packet)] = packet * 1000
+    buffer.commit_written_bytes(1000 * len(packet) - 1)
+    offsets, stop = buffer.find_complete_packets(0, len(buffer.data))
     assert np.array_equal(offsets, np.arange(999) * len(packet))
     assert stop == 999 * len(packet)
 
@@ -128,9 +128,9 @@ def test_a_large_packet_is_not_rescanned_at_each_read() -> None:
     found = 0
     for at in range(0, len(data), piece_bytes):
         piece = data[at : at + piece_bytes]
-        buffer.free()[: len(piece)] = piece
-        buffer.wrote(len(piece))
-        offsets, buffer.base = buffer.walk(buffer.base, buffer.end)
+        buffer.get_write_buffer()[: len(piece)] = piece
+        buffer.commit_written_bytes(len(piece))
+        offsets, buffer.base = buffer.find_complete_packets(buffer.base, buffer.end)
         found += len(offsets)
     assert found == 8001
     assert 0 < sum(looked_at) <= len(data)

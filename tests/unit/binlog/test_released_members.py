@@ -119,20 +119,22 @@ def test_replicated_state_omits_new_fields_while_an_old_member_is_in_the_cluster
         Command(member_attributes=MemberAttributes(member_id=1, command_version=3)),
         Command(server_config=ServerConfig(member_id=1, users=[user])),
     ):
-        assert applied.apply(command).accepted
+        assert applied.apply(command).is_accepted
     cutter = applied.session()
     for number in (1, 2, 3):
         file = BinlogFile(
             f"binlog.00000{number}", UUID_A, gtids(f"a:1-{number - 1}" if number > 1 else "")
         )
         file.transaction(number)
-        assert applied.batch(cutter, file, packets_of(file.events)).accepted
-        assert applied.apply(Command(user_changes=UserChanges(users=[user]))).accepted
+        assert applied.batch(cutter, file, packets_of(file.events)).is_accepted
+        assert applied.apply(Command(user_changes=UserChanges(users=[user]))).is_accepted
     record = applied.state.to_record()
     assert set(said(record)) == CARRIED | {"RelayState.list_changes"}
     assert record.version <= RELEASED_VERSION
     assert not any(list(said(row)) for row in applied.state.files)
 
     hashed = applied.state.digest()
-    applied.state.list_changes.forget(applied.state.index + 1)  # old members note none
+    applied.state.list_changes.drop_changes_before_index(
+        applied.state.index + 1
+    )  # old members note none
     assert applied.state.digest() == hashed

@@ -19,16 +19,16 @@ class Collected:
         self.room = bytearray(1 << 16)
         self.error = None
 
-    def free(self):
+    def get_write_buffer(self):
         return memoryview(self.room)
 
-    def wrote(self, count):
+    def commit_written_bytes(self, count):
         self.data += self.room[:count]
 
     def receive(self, data):
         self.data += data
 
-    def fail(self, error):
+    def abort_with_error(self, error):
         self.error = error
 
 
@@ -73,10 +73,10 @@ def converted(data, cuts=(), length_max=SHORT):
     for start, stop in zip((0, *cuts), (*cuts, len(data)), strict=True):
         rest = data[start:stop]
         while rest:
-            room = stream.free()
+            room = stream.get_write_buffer()
             count = min(len(room), len(rest))
             room[:count] = rest[:count]
-            stream.wrote(count)
+            stream.commit_written_bytes(count)
             rest = rest[count:]
     return stream, sink
 

@@ -16,7 +16,7 @@ def test_source_variables_are_updated_without_ending_the_receiver_session() -> N
     applied.session()
     session, before = applied.state.session, applied.state.source
     assert before is not None and session
-    assert applied.apply(told(session)).accepted
+    assert applied.apply(told(session)).is_accepted
     source = applied.state.source
     assert source is not None and source is not before
     assert (dict(source.variables), source.gtid_mode) == (
@@ -30,5 +30,5 @@ def test_source_variables_are_updated_without_ending_the_receiver_session() -> N
 
     applied.session()
     for late in (told(session), told(applied.state.session, channel=3)):
-        assert not applied.apply(late).accepted
-    assert not Applied().apply(told(0)).accepted
+        assert not applied.apply(late).is_accepted
+    assert not Applied().apply(told(0)).is_accepted

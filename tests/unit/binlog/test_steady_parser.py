@@ -12,7 +12,7 @@ from kingbus.binlog.checksum import append_crc
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream, ResumePoint
+from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.binlog.steady_parser import FAST_PATH_BYTES_MAX, INCOMPLETE_TRANSACTION
 from kingbus.pb.command_pb2 import Command
@@ -130,7 +130,7 @@ class Reader:
             dump_position=4,
             gtid_mode="anonymous" not in kind.server,
         )
-        self.stream = IngestStream(
+        self.stream = BinlogStreamParser(
             self.resume,
             first_rotate_has_crc=kind.crc,
             packet_length_max=LENGTH_MAX,
@@ -145,8 +145,8 @@ class Reader:
         data, self.held = self.held + data, b""
         inlet = self.semi_sync or self.stream
         if data and self.error is None:
-            inlet.free()[: len(data)] = data
-            inlet.wrote(len(data))
+            inlet.get_write_buffer()[: len(data)] = data
+            inlet.commit_written_bytes(len(data))
         try:
             while batches := self.stream.take(idle=True):
                 self.entries += map(entry_of, batches)
@@ -156,14 +156,16 @@ class Reader:
 
     def steady(self, data):
         before = self.state()
-        batch = self.stream.take_steady(self.held + data, self.semi_sync, FAST_PATH_BYTES_MAX)
+        batch = self.stream.parse_on_fast_path(
+            self.held + data, self.semi_sync, FAST_PATH_BYTES_MAX
+        )
         if batch is None or batch is INCOMPLETE_TRANSACTION:
             assert self.state() == before
         if batch is None:
             self.general(data)
             return
-        self.held = (self.held + data)[batch.used :]
-        if batch.used:
+        self.held = (self.held + data)[batch.consumed_bytes :]
+        if batch.consumed_bytes:
             self.entries.append(entry_of(batch))
             self.steady_batches += 1
 
@@ -172,7 +174,13 @@ class Reader:
         domains = state.domains
         return (
             (str(self.resume.executed), stream.events, stream.bytes, stream.last_event_time),
-            (state.sequence, state.cursor, state.batched_end, stream.skipped, stream.is_midway),
+            (
+                state.sequence,
+                state.cursor,
+                state.batched_end,
+                stream.trailing_skipped_range,
+                stream.has_partial_input,
+            ),
             stream.incident,
             [dict(each) for each in (domains._ends, domains._highest, domains._last)],
             semi_sync and (semi_sync.next_number, semi_sync._sent, semi_sync.asked),
@@ -320,7 +328,7 @@ def test_the_fast_path_is_used_only_when_the_source_requests_an_acknowledgement(
     source, reader = Source(kind), Reader(kind)
     reader.general(source.opening())
     packets = source.packets(source.write(2, INSERT), asks=asks)
-    batch = reader.stream.take_steady(packets, reader.semi_sync, len(packets) - 1)
+    batch = reader.stream.parse_on_fast_path(packets, reader.semi_sync, len(packets) - 1)
     assert batch.is_awaited if asks else batch is None
 
 

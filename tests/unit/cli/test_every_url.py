@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kingbus.cli.main import command_tree, invoke
-from kingbus.security.authority import Authority
+from kingbus.security.authority import ClusterCertificateAuthority
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import OTHER_AUTHORITY, authority_file
 
@@ -124,6 +124,8 @@ def test_every_command_that_takes_a_url_verifies_the_nodes_certificate(
     wrong = authority_file(other, OTHER_AUTHORITY)
     assert invoke([*asked, "--ca", str(wrong)]) != 0
     assert f"its certificate is not signed by {wrong}" in capsys.readouterr().err
-    own = authority_file(right, Authority.of(secure.pair.secret))
+    own = authority_file(
+        right, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
+    )
     assert (invoke([*asked, "--ca", str(own)]) == 0) == (words in PUBLIC)
     assert "this needs a bearer token" in capsys.readouterr().err or words in PUBLIC

@@ -10,7 +10,7 @@ import pytest
 
 import kingbus
 from kingbus.admin.api.client import AdminClient
-from kingbus.cli.common.output import say, show_json, show_table
+from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.cli.main import invoke
 from kingbus.health.checks.replicas import _forget_advice
 from kingbus.texts import escape_to_one_line, quote_shell_word, quote_shell_words, quote_sql_string
@@ -49,7 +49,7 @@ def test_quotes_and_backslashes_are_escaped_in_sql_string_literals() -> None:
 def test_text_output_escapes_control_characters_and_json_output_keeps_them(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    say("a\nb\u202e", "c\u200dd")
+    print_stdout("a\nb\u202e", "c\u200dd")
     show_table([{"a": "\n\t", "b": 1}], {"a": "A", "b": "B"})
     assert capsys.readouterr().out == "a\\nb\\u202e\nc\u200dd\nA     B\n\\n\\t  1\n"
     show_json(FOREIGN)

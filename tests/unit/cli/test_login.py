@@ -12,7 +12,7 @@ from kingbus.cli.common import logins
 from kingbus.cli.common.logins import Login
 from kingbus.cli.login import _trust_cluster_ca
 from kingbus.cli.main import invoke
-from kingbus.security.authority import Authority
+from kingbus.security.authority import ClusterCertificateAuthority
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.layout import KEY_FILE
 from tests.support.admin.running_api import RunningApi
@@ -51,7 +51,9 @@ def test_the_nodes_certificate_is_verified_against_the_given_ca(
     """By --ca or KINGBUS_CA; otherwise nothing is sent, and the message says what to do."""
     asked = ["status", "--admin", secure.url, "--token-file", token]
     assert "kingbus login" in failed(asked, 1, capsys)
-    ca = authority_file(tmp_path, Authority.of(secure.pair.secret))
+    ca = authority_file(
+        tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
+    )
     assert invoke([*asked, "--ca", str(ca)]) == 0
     capsys.readouterr()
     wrong = authority_file(tmp_path / "node", OTHER_AUTHORITY)
@@ -79,7 +81,7 @@ def test_saved_login_lets_commands_run_without_url_ca_or_token_options(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """The authority is known by its fingerprint; only the owner can read what is stored."""
-    authority = Authority.of(secure.pair.secret)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
     login = ["login", secure.url, "--token-file", token]
     assert "--fingerprint" in failed(login, 2, capsys)
     wrong = failed([*login, "--fingerprint", "ab" * 32], 2, capsys)
@@ -110,23 +112,25 @@ def test_status_falls_back_to_another_member_when_the_login_url_is_down(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """If the login's own is down. What concerns one node is asked of no other."""
-    ca = authority_file(tmp_path, Authority.of(secure.pair.secret))
+    ca = authority_file(
+        tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
+    )
     assert invoke(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
     (login,) = logins.load().all
     down = "https://localhost:1"
-    logins.store(logins.Logins(all=(replace(login, urls=(down, secure.url)),)))
+    logins.write_logins_file(logins.Logins(all=(replace(login, urls=(down, secure.url)),)))
     capsys.readouterr()
     assert invoke(["status"]) == 0
     assert "2 of 2 members up" in capsys.readouterr().out
     stale = logins.Logins(all=(replace(login, urls=(down, secure.url)),))
-    logins.store(stale)  # the pair does not announce the URL at which it answers
+    logins.write_logins_file(stale)  # the pair does not announce the URL at which it answers
     assert invoke(["doctor"]) < 2
     assert f"going on with {secure.url}" in capsys.readouterr().err
-    logins.store(stale)
+    logins.write_logins_file(stale)
     assert invoke(["channel", "add", "east"]) == 0
     capsys.readouterr()
     for words in (["server", "stop"], ["server", "status"], ["config", "reload"]):
-        logins.store(stale)
+        logins.write_logins_file(stale)
         assert f"--admin {secure.url}" in failed(words, 1, capsys)
     assert invoke(["status", "--check", "--admin", down]) == 2
 
@@ -135,7 +139,9 @@ def test_login_accepts_a_ca_file_and_a_token_file(
     secure: RunningApi, token: str, tmp_path: Path, capsys: Captured
 ) -> None:
     """What `ca show` prints; a wrong token stores nothing."""
-    ca = authority_file(tmp_path, Authority.of(secure.pair.secret))
+    ca = authority_file(
+        tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
+    )
     assert "token" in failed(["login", secure.url, "--ca", str(ca)], 1, capsys)
     assert invoke(["login", secure.url, "--ca", str(ca), "--token-file", token]) == 0
     capsys.readouterr()
@@ -150,13 +156,15 @@ def test_saved_credentials_are_sent_only_to_members_of_their_own_cluster(
     secure: RunningApi, tmp_path: Path, capsys: Captured
 ) -> None:
     """The latest login serves for members that it does not name, but not for another cluster."""
-    own = Authority.of(secure.pair.secret).certificate()
+    own = ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret).certificate()
     elsewhere = Login(urls=("https://10.0.0.1:9595",), authorities=own, is_own=True, token=TOKEN)
-    logins.store(logins.Logins(all=(elsewhere,)))
+    logins.write_logins_file(logins.Logins(all=(elsewhere,)))
     asked = ["status", "--admin", secure.url]
     assert invoke(asked) == 0
     capsys.readouterr()
-    ca = authority_file(tmp_path, Authority.of(secure.pair.secret))
+    ca = authority_file(
+        tmp_path, ClusterCertificateAuthority.derive_from_cluster_key(secure.pair.secret)
+    )
     assert "this needs a bearer token" in failed([*asked, "--ca", str(ca)], 1, capsys)
 
 
@@ -176,7 +184,7 @@ def test_login_on_a_member_takes_its_credentials_from_the_node_config(
     capsys.readouterr()
     assert invoke(["member", "list"]) == 0
 
-    ClusterSecret.of(b"o" * 32).store(key)
+    ClusterSecret.from_key_bytes(b"o" * 32).store(key)
     cert, private = (tmp_path / "node" / name for name in ("issued.pem", "issued.key"))
     own = f", tls: {{admin: {{cert: {cert}, key: {private}}}}}}}"
     node.write_text(node.read_text().removesuffix("}") + own)
@@ -215,6 +223,6 @@ def test_the_token_is_not_sent_over_http_to_a_url_that_the_login_does_not_list(
         asked = ["status", "--admin", plain.url]
         assert "does not know" not in failed(asked, 1, capsys)
         login = Login(urls=("http://10.0.0.1:9595",), token=TOKEN)
-        logins.store(logins.Logins(all=(login,)))
+        logins.write_logins_file(logins.Logins(all=(login,)))
         assert f"does not know {plain.url}: " in failed(asked, 1, capsys)
         assert logins.load().all == (login,)

@@ -26,7 +26,7 @@ def test_every_metric_used_by_the_dashboard_exists() -> None:
     """The parts of a histogram have names of their own."""
     exported = {
         line.split()[2]
-        for line in metrics.exposition().decode().splitlines()
+        for line in metrics.render_prometheus_text().decode().splitlines()
         if line.startswith("# TYPE")
     }
     rules = yaml.safe_load((CONF / "alerts.yaml").read_text())["groups"][0]["rules"]
@@ -43,7 +43,9 @@ def test_every_metric_used_by_the_dashboard_exists() -> None:
 def test_every_metric_name_follows_the_prometheus_naming_rules() -> None:
     """Its linter knows the conventions: units, suffixes, and a text for each."""
     command = [installations.prometheus("promtool"), "check", "metrics"]
-    checked = subprocess.run(command, input=metrics.exposition(), capture_output=True, check=False)
+    checked = subprocess.run(
+        command, input=metrics.render_prometheus_text(), capture_output=True, check=False
+    )
     assert (checked.returncode, checked.stderr) == (0, b"")
 
 

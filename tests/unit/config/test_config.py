@@ -31,7 +31,7 @@ def test_minimal_config_gets_the_documented_defaults() -> None:
 
     assert str(parsed.admin_url) == "http://127.0.0.1:9595"
     assert str(parsed.metrics_addr) == "127.0.0.1:2728"
-    assert parsed.cluster == (("n1", ("http://127.0.0.1:5001",)),)
+    assert parsed.initial_members == (("n1", ("http://127.0.0.1:5001",)),)
     assert parsed.initial_cluster_state == "new"
     assert (parsed.heartbeat_interval, parsed.election_timeout) == (0.1, 1.0)
     assert parsed.reserve_data_size == 20 << 30
@@ -63,7 +63,7 @@ log-level: fatal
     parsed = config.load(path)
 
     assert parsed.reserve_data_size == 40 << 30
-    assert [name for name, _ in parsed.cluster] == ["kingbus-1", "kingbus-2"]
+    assert [name for name, _ in parsed.initial_members] == ["kingbus-1", "kingbus-2"]
     assert parsed.log_dir is None
     assert parsed.data_dir == Path("data1")
 
@@ -368,7 +368,7 @@ def test_channels_are_configured_as_a_list_of_sections() -> None:
     (channel,) = parsed.channels
     assert channel.source is not None
     assert [str(each) for each in channel.source.addresses] == ["10.0.0.3:3306"]
-    assert parsed.tls_of(channel.source).mode == "required"
+    assert parsed.source_tls_options(channel.source).mode == "required"
     assert config.parse(MINIMAL).channels == ()
 
 

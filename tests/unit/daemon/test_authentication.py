@@ -89,7 +89,11 @@ async def test_a_member_accepts_tokens_configured_on_other_members() -> None:
     async def inherited() -> Authentication:
         return required
 
-    app = create_app(Pair().n2.operations, version="1", access=AccessSettings(of_cluster=inherited))
+    app = create_app(
+        Pair().n2.operations,
+        version="1",
+        access=AccessSettings(get_cluster_auth_settings=inherited),
+    )
     stop = ("PUT", "/binlog/syncer/stop")
     for token, of_reading, of_change in (
         ("", 401, 401),
@@ -152,7 +156,7 @@ class Members:
         if not self.is_up:
             raise PeerUnreachableError("it is down")
         called = self.n1 if member_id == self.ids[0] else self.n2
-        return SimpleNamespace(status=200, body=await called.handle_call(0, b""))
+        return SimpleNamespace(status=200, body=await called.answer_peer_auth_query(0, b""))
 
 
 @pytest.mark.parametrize("has_joined", [True, False])
@@ -162,17 +166,17 @@ async def test_a_member_that_has_not_caught_up_asks_its_peers_if_authentication_
     """While nobody answers, one that has joined refuses; one of a new cluster stays usable."""
     del autojump_clock
     members = Members(has_joined=has_joined)
-    announced = members.n1.announcement()
+    announced = members.n1.settings_to_publish()
     members.announce(MemberAttributes(member_id=members.ids[0], authentication=announced))
     nursery.start_soon(members.n2.run)
     if has_joined:
         with pytest.raises(UnavailableError):
-            await members.n2.required()
+            await members.n2.wait_for_required_credentials()
     else:
-        assert not (await members.n2.required()).required
+        assert not (await members.n2.wait_for_required_credentials()).required
     members.is_up = True
     await trio.sleep(1)
-    assert (await members.n2.required()).required
+    assert (await members.n2.wait_for_required_credentials()).required
 
 
 async def test_new_cluster_refuses_requests_until_authentication_settings_are_announced(
@@ -182,10 +186,12 @@ async def test_new_cluster_refuses_requests_until_authentication_settings_are_an
     members.is_up = True
     nursery.start_soon(members.n2.run)
     with pytest.raises(UnavailableError):
-        await members.n2.required()
-    announced = MemberAttributes(member_id=members.ids[0], authentication=members.n1.announcement())
+        await members.n2.wait_for_required_credentials()
+    announced = MemberAttributes(
+        member_id=members.ids[0], authentication=members.n1.settings_to_publish()
+    )
     members.states[1].apply(9, Command(member_attributes=announced))
-    assert (await members.n2.required()).required
+    assert (await members.n2.wait_for_required_credentials()).required
 
 
 async def test_partly_authenticated_cluster_gets_a_warning_until_all_members_are_upgraded(
@@ -196,12 +202,12 @@ async def test_partly_authenticated_cluster_gets_a_warning_until_all_members_are
     members.is_up = True
     nursery.start_soon(members.n1.run)
     await trio.sleep(1)
-    assert members.n1.announcement() is None
+    assert members.n1.settings_to_publish() is None
     (warning,) = map(str, members.n1.problems())
     assert "no token or account at n2," in warning
     for each in members.ids:
         members.announce(MemberAttributes(member_id=each, command_version=11))
-    assert members.n1.announcement() == Authentication(required=True)
+    assert members.n1.settings_to_publish() == Authentication(required=True)
     assert not list(map(str, members.n1.problems()))
 
 

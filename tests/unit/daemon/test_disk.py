@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.daemon.disk import NodeDisk
 from kingbus.state.retention import compute_database_budget
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 RESERVE = 80 << 20
 SHARE = compute_database_budget(RESERVE)
@@ -48,11 +48,11 @@ async def inline(function):
 async def test_disk_usage_counts_the_index_as_at_least_its_reserved_size() -> None:
     """An index that takes little leaves the rest of its share free."""
     store = Held()
-    disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=Threads(1))
+    disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=BlockingCallRunner(1))
     await disk.measure()
     usage = disk.usage()
     assert (usage.index_bytes, usage.reserve_bytes) == (SHARE, RESERVE)
-    assert (list(usage.starts), list(usage.sizes)) == ([1, 11], [8 << 20, 100])
+    assert (list(usage.segment_first_indexes), list(usage.sizes)) == ([1, 11], [8 << 20, 100])
 
 
 async def test_peak_index_size_is_remembered_and_decays_over_time() -> None:
@@ -79,7 +79,7 @@ def test_disk_quota_may_be_exceeded_only_if_nothing_but_the_active_binlog_remain
     *, exceeds: bool, only_open_left: bool, is_full: bool
 ) -> None:
     """Where it is told to, and only once no purge can make room any more."""
-    disk = NodeDisk(store=Held(), database=Growing(), runner=Threads(1), exceeds=exceeds)
+    disk = NodeDisk(store=Held(), database=Growing(), runner=BlockingCallRunner(1), exceeds=exceeds)
     assert disk.is_full(101, only_open_left=lambda: only_open_left) == is_full
     assert not disk.is_full(100, only_open_left=lambda: only_open_left)
 
@@ -88,9 +88,9 @@ def test_temporary_disk_use_while_catching_up_does_not_trigger_a_purge() -> None
     """Nor is one segment more afterwards, unless the receiver would have to pause."""
     store = Held(reserve_bytes=20 << 20)
     disk = NodeDisk(store=store, database=Growing(), runner=inline)
-    assert disk.usage().first_needed() == 11
+    assert disk.usage().oldest_index_that_fits() == 11
     for is_on in (True, False):
         disk.set_catching_up(is_on=is_on)
-        assert disk.usage().first_needed() == 1
+        assert disk.usage().oldest_index_that_fits() == 1
     store.room = -1
-    assert disk.usage().first_needed() == 11
+    assert disk.usage().oldest_index_that_fits() == 11

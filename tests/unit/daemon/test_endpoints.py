@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from kingbus import config, metrics
-from kingbus.daemon.endpoints import Endpoints
-from kingbus.daemon.side_tasks import SideTasks
+from kingbus.daemon.endpoints import HttpEndpoints
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import options_of
 from kingbus.daemon.startup.sockets import Sockets
 from kingbus.inputs.addresses import Address
@@ -36,10 +36,12 @@ async def test_every_metrics_scrape_returns_fresh_values(tmp_path: Path, port: s
     with listen(LOOPBACK, what="admin-url") as admin, listen(LOOPBACK, what="metrics-addr") as own:
         sockets = Sockets(peer=None, admin=admin, metrics=own)
         url = f"http://{bound_address(getattr(sockets, port))}/metrics"
-        endpoints = Endpoints(options, sockets, None)
+        endpoints = HttpEndpoints(options, sockets, None)
         with trio.fail_after(20):
             async with trio.open_nursery() as nursery:
-                await nursery.start(endpoints.run, Pair().n1.operations, refresh, SideTasks())
+                await nursery.start(
+                    endpoints.run, Pair().n1.operations, refresh, BackgroundTaskSupervisor()
+                )
                 async with httpx.AsyncClient(trust_env=False) as client:
                     first, second = [(await client.get(url)).text for _ in range(2)]
                 await endpoints.stop()

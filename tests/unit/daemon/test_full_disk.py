@@ -7,8 +7,8 @@ import trio
 
 from kingbus import metrics
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.storage.ballast import Ballast
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.ballast import DiskBallastFile
+from kingbus.storage.errors import DiskFullError
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 SIZE = 1000
@@ -24,8 +24,8 @@ class Node:
 class World:
     def __init__(self):
         self.disk = SimulatedDisk(capacity=1 << 20)
-        self.ballast = Ballast(Path("/ballast"), SIZE, files=self.disk)
-        self.ballast.hold()
+        self.ballast = DiskBallastFile(Path("/ballast"), SIZE, files=self.disk)
+        self.ballast.try_reserve_space()
         self.store = SimpleNamespace(is_out_of_room=False)
         self.room = DiskSpaceMonitor(store=self.store, ballast=self.ballast, runner=self)
         self.changes = 0
@@ -91,7 +91,7 @@ async def test_log_write_blocked_by_a_full_disk_is_reported_until_it_succeeds(au
     async with trio.open_nursery() as nursery:
         nursery.start_soon(world.room.run, node, world.changed)
         for _ in range(5):
-            await world.room.wait_for_log_space(NoRoomError("the disk of /log is full"))
+            await world.room.wait_for_log_space(DiskFullError("the disk of /log is full"))
             assert "/log" in world.room.reason
         assert world.changes <= 1
         await trio.sleep(5)

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from kingbus.daemon import identity
-from kingbus.daemon.identity import URGENT_WAIT_SECONDS_MAX, IdentityDraw
+from kingbus.daemon.identity import URGENT_VERSIONS_WAIT_SECONDS_MAX, ServerIdentityGenerator
 from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
-from kingbus.state.command import CLUSTER_IDENTITY_VERSION, COMMAND_VERSION
+from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_CLUSTER_IDENTITY
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import binlog
 from tests.support.relay_node import RelayNode
@@ -17,18 +17,20 @@ from tests.support.relay_node import RelayNode
 DRAWN = Command(drawn_identity=DrawnIdentity(number=7))
 
 
-def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int) -> IdentityDraw:
+def leader_of(
+    state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int
+) -> ServerIdentityGenerator:
     """Of three members; the first ones have announced these versions."""
 
     async def propose(_node: object, cluster: RelayState, command: Command) -> None:
-        assert cluster.apply(cluster.index + 1, command).accepted
+        assert cluster.apply(cluster.index + 1, command).is_accepted
 
     monkeypatch.setattr(identity, "propose", propose)
     for member, version in enumerate(versions):
         state.members[member] = MemberAttributes(member_id=member, command_version=version)
     members = [SimpleNamespace(id=each) for each in range(3)]
     node: Any = SimpleNamespace(leadership=SimpleNamespace(is_ready=True), cluster=members)
-    return IdentityDraw(node, SimpleNamespace(state=state, changed=trio.Event()))
+    return ServerIdentityGenerator(node, SimpleNamespace(state=state, changed=trio.Event()))
 
 
 async def test_each_new_cluster_generates_its_own_random_identity(
@@ -49,10 +51,12 @@ async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
         state = RelayState()
         draw = leader_of(state, monkeypatch, COMMAND_VERSION, COMMAND_VERSION)
         assert not await draw.step(needs_key=True)
-        await trio.sleep(URGENT_WAIT_SECONDS_MAX)
+        await trio.sleep(URGENT_VERSIONS_WAIT_SECONDS_MAX)
         assert not await draw.step()
         if is_old:
-            state.members[2] = MemberAttributes(command_version=CLUSTER_IDENTITY_VERSION - 1)
+            state.members[2] = MemberAttributes(
+                command_version=MIN_VERSION_FOR_CLUSTER_IDENTITY - 1
+            )
         else:
             assert await draw.step(needs_key=True)
         assert await draw.step()
@@ -67,6 +71,6 @@ def test_a_cluster_identity_that_may_already_be_in_use_is_never_replaced() -> No
     drawn.command(Command(drawn_identity=DrawnIdentity(number=5)))
     for node, number in ((with_key, 0), (restored, 0), (drawn, 5)):
         state = node.relay.state
-        assert not state.apply(state.index + 1, DRAWN).accepted
+        assert not state.apply(state.index + 1, DRAWN).is_accepted
         assert RelayState.from_record(state.to_record()).drawn_identity == number
-    assert drawn.relay.state.to_record().version == CLUSTER_IDENTITY_VERSION
+    assert drawn.relay.state.to_record().version == MIN_VERSION_FOR_CLUSTER_IDENTITY

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import trio
 
 from kingbus.daemon.packer import POLL_SECONDS, SegmentPacker
-from kingbus.state.command import PACKED_SEGMENTS_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_PACKED_SEGMENTS
 from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.waiting import wait_for
 
@@ -33,11 +33,11 @@ async def test_log_segments_are_not_compacted_while_a_member_may_run_an_older_ve
     autojump_clock.autojump_threshold = 0.02  # a turn in the thread would end meanwhile
     store = Logs().open()
     append(store, *(entry(index, bytes(100)) for index in range(1, 51)), hard_state=commit(50))
-    members = Members(PACKED_SEGMENTS_VERSION - 1)
+    members = Members(MIN_VERSION_FOR_PACKED_SEGMENTS - 1)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(SegmentPacker(store, members).run)
         await trio.sleep(2.5 * POLL_SECONDS)
-        members.version, members.is_known = PACKED_SEGMENTS_VERSION, False
+        members.version, members.is_known = MIN_VERSION_FOR_PACKED_SEGMENTS, False
         await trio.sleep(2 * POLL_SECONDS)
         assert not store.saved_bytes
         assert "packing.segment" not in store.files.names(store.directory)

@@ -1,10 +1,10 @@
 """When a member stops reopening its node for copies."""
 
-from kingbus.daemon.reopening import COPY_FAILURES_MAX, INSTALLED_COPIES_MAX, CopyCount
+from kingbus.daemon.reopening import COPY_FAILURES_MAX, INSTALLED_COPIES_MAX, PeerCopyAttempts
 
 
 def test_one_log_trim_before_each_log_copy_does_not_reduce_the_copy_retry_limit() -> None:
-    count = CopyCount()
+    count = PeerCopyAttempts()
     for _ in range(INSTALLED_COPIES_MAX):
         assert not count.is_exhausted
         count.count_log_trim()
@@ -14,13 +14,15 @@ def test_one_log_trim_before_each_log_copy_does_not_reduce_the_copy_retry_limit(
 
 
 def test_log_trim_does_not_consume_the_last_log_copy_retry() -> None:
-    count = CopyCount(installed=INSTALLED_COPIES_MAX - 1, failures=COPY_FAILURES_MAX - 1)
+    count = PeerCopyAttempts(
+        installed_count=INSTALLED_COPIES_MAX - 1, failure_count=COPY_FAILURES_MAX - 1
+    )
     count.count_log_trim()
     assert not count.is_exhausted
 
 
 def test_repeated_log_trims_without_a_log_copy_reach_the_retry_limit() -> None:
-    count = CopyCount()
+    count = PeerCopyAttempts()
     for _ in range(1 + COPY_FAILURES_MAX):
         assert not count.is_exhausted
         count.count_log_trim()
@@ -28,7 +30,7 @@ def test_repeated_log_trims_without_a_log_copy_reach_the_retry_limit() -> None:
 
 
 def test_repeated_failures_to_install_a_log_copy_reach_the_retry_limit() -> None:
-    count = CopyCount()
+    count = PeerCopyAttempts()
     for _ in range(COPY_FAILURES_MAX):
         assert not count.is_exhausted
         count.count_failed_install()

@@ -7,31 +7,33 @@ from typing import Any
 
 import pytest
 
-from kingbus.daemon.replica_memory import RESTORED_AGE_SECONDS_MIN, ReplicaMemory
+from kingbus.daemon.replica_memory import RESTORED_AGE_SECONDS_MIN, KnownReplicasFile
 from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.storage.errors import StorageError
 from kingbus.storage.layout import REPLICA_POSITIONS_FILE
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 
 AWAY = ReplicaRetentionNeed(
-    replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", refusal="ahead"
+    replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", dump_refusal_reason="ahead"
 )
 ATTACHED = ReplicaRetentionNeed(replica="b", index=9, seen_seconds_ago=0)
 
 
-def memory(path: Path, *, now: float, cluster_id: int = 1) -> ReplicaMemory:
+def memory(path: Path, *, now: float, cluster_id: int = 1) -> KnownReplicasFile:
     def write_file(name: str, data: bytes) -> None:
         if not path.exists():
             raise StorageError("no room")
         (path / name).write_bytes(data)
 
     directory: Any = SimpleNamespace(path=path, write_file=write_file)
-    return ReplicaMemory(directory, cluster_id=cluster_id, runner=Threads(1), clock=lambda: now)
+    return KnownReplicasFile(
+        directory, cluster_id=cluster_id, runner=BlockingCallRunner(1), clock=lambda: now
+    )
 
 
 async def test_last_seen_age_of_saved_replicas_includes_the_nodes_downtime(tmp_path: Path) -> None:
     """None counts as attached afterwards, and none belongs to another cluster."""
-    await memory(tmp_path, now=1000).keep([AWAY, ATTACHED])
+    await memory(tmp_path, now=1000).save_if_changed([AWAY, ATTACHED])
     assert memory(tmp_path, now=1002).read() == [
         replace(AWAY, seen_seconds_ago=102),
         replace(ATTACHED, seen_seconds_ago=RESTORED_AGE_SECONDS_MIN),
@@ -46,11 +48,11 @@ async def test_replica_list_is_saved_only_when_changed_or_after_a_failed_write(
     """A write that fails is tried again."""
     path = tmp_path / "later"
     kept = memory(path, now=1000)
-    await kept.keep([AWAY])
+    await kept.save_if_changed([AWAY])
     path.mkdir()
-    await kept.keep([AWAY])
+    await kept.save_if_changed([AWAY])
     (path / REPLICA_POSITIONS_FILE).unlink()
-    await kept.keep([AWAY])
+    await kept.save_if_changed([AWAY])
     assert kept.read() == []
 
 

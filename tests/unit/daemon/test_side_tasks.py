@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from kingbus.daemon.configured.reconcile import reconcile
-from kingbus.daemon.side_tasks import PROBLEM_CLEAR_SECONDS, SideTasks
+from kingbus.daemon.configured.reconcile import run_reconcile_loop
+from kingbus.daemon.side_tasks import PROBLEM_CLEAR_SECONDS, BackgroundTaskSupervisor
 from kingbus.pb.command_pb2 import Command
 from kingbus.state.command import encode
 from kingbus.storage.errors import FatalStorageError
@@ -13,7 +13,7 @@ from kingbus.storage.errors import FatalStorageError
 async def test_failed_background_task_restarts_with_backoff_and_is_reported_until_it_works(
     autojump_clock,
 ):
-    tasks, starts = SideTasks(), []
+    tasks, starts = BackgroundTaskSupervisor(), []
 
     async def task():
         starts.append(trio.current_time())
@@ -29,14 +29,17 @@ async def test_failed_background_task_restarts_with_backoff_and_is_reported_unti
 
 
 async def test_log_or_state_failure_in_a_background_task_stops_the_node():
-    with pytest.raises(AssertionError, match="no kind"), SideTasks().attempt("journal"):
+    with (
+        pytest.raises(AssertionError, match="no kind"),
+        BackgroundTaskSupervisor().catch_task_failure("journal"),
+    ):
         encode(Command())
-    with pytest.raises(ExceptionGroup), SideTasks().attempt("span noter"):
+    with pytest.raises(ExceptionGroup), BackgroundTaskSupervisor().catch_task_failure("span noter"):
         raise ExceptionGroup("", [KeyError(), FatalStorageError("a sync failed")])
 
 
 async def test_failing_reconcile_step_does_not_delay_the_other_steps(autojump_clock):
-    tasks, calls = SideTasks(), []
+    tasks, calls = BackgroundTaskSupervisor(), []
 
     async def broken():
         calls.append("broken")
@@ -46,6 +49,6 @@ async def test_failing_reconcile_step_does_not_delay_the_other_steps(autojump_cl
         calls.append("sound")
 
     with trio.move_on_after(20):
-        await reconcile({"broken": broken, "sound": sound}, trio.Event, tasks)
+        await run_reconcile_loop({"broken": broken, "sound": sound}, trio.Event, tasks)
     assert 1 < calls.count("broken") < calls.count("sound") / 2
     assert len(list(tasks.problems())) == 1

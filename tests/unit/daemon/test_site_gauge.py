@@ -7,7 +7,7 @@ import pytest
 
 from kingbus import metrics
 from kingbus.admin.api.replies import InstanceData
-from kingbus.daemon.site_gauge import STATUS_QUESTIONS, export_answers
+from kingbus.daemon.site_gauge import STATUS_QUESTIONS, export_status_summary_metrics
 from tests.support.health.reports import NOW, Facts, healthy_report, put
 
 OLD, NEW = "10.0.0.9:3306", "10.0.0.8:3306"
@@ -55,10 +55,10 @@ def _guarded(relay: Facts, primary: str, replica: str, obstacle: str = "") -> Fa
 
 
 def _exported(report: Any, channel: str = "") -> list[tuple[str, float]]:
-    export_answers(report, [], NOW)
+    export_status_summary_metrics(report, [], NOW)
     return [
         (sample.labels["answer"], sample.value)
-        for family in metrics.SITE_ANSWER.collect()
+        for family in metrics.STATUS_SUMMARY_SEVERITY.collect()
         for sample in family.samples
         if sample.labels["channel"] == channel
     ]

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kingbus.filtering.changelog_tables import WithChangelogTables
-from kingbus.filtering.statements import Action, judge
-from kingbus.statements.reader import UTF8
+from kingbus.filtering.changelog_tables import PatternsWithGhostChangelogs
+from kingbus.filtering.statements import FilterAction, decide_on_statement
+from kingbus.statements.reader import UTF8MB4_COLLATION_ID
 
-PATTERNS = WithChangelogTables.parse("shop.orders")
+PATTERNS = PatternsWithGhostChangelogs.parse("shop.orders")
 
 
 @pytest.mark.parametrize("table", ["orders", "_orders_gho", "_orders_ghc"])
@@ -36,11 +36,16 @@ def test_names_that_only_resemble_changelog_tables_are_filtered_out(table: str) 
 def test_gh_ost_changelog_table_follows_its_tables_wildcards_and_exclusions(
     patterns: str, is_sent: bool
 ) -> None:
-    assert WithChangelogTables.parse(patterns).matches("shop", "_orders_ghc") == is_sent
+    assert PatternsWithGhostChangelogs.parse(patterns).matches("shop", "_orders_ghc") == is_sent
 
 
 def test_drop_of_a_gh_ost_changelog_table_is_rewritten_with_if_exists() -> None:
     """An aborted migration leaves the table at the source, and older replicas never got it."""
     text = b"DROP TABLE _orders_ghc, _cards_ghc"
-    ruling = judge(text, database="shop", patterns=PATTERNS, sql_mode=0, charset=UTF8)
-    assert (ruling.action, ruling.text) == (Action.REPLACE, b"DROP TABLE IF EXISTS _orders_ghc")
+    ruling = decide_on_statement(
+        text, database="shop", patterns=PATTERNS, sql_mode=0, charset=UTF8MB4_COLLATION_ID
+    )
+    assert (ruling.action, ruling.text) == (
+        FilterAction.REPLACE,
+        b"DROP TABLE IF EXISTS _orders_ghc",
+    )

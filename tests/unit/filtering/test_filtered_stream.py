@@ -14,12 +14,12 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import EventHeader
-from kingbus.filtering.outbox import Packets, UnfilterableError
+from kingbus.filtering.outbox import FilteredPackets, UnfilterableError
 from kingbus.filtering.savepoints import SavepointRenamer
 from kingbus.filtering.stream import FilteredStream
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.replicas.dump.transaction_bounds import unfilterable
-from kingbus.statements.query_events import Query
+from kingbus.replicas.dump.transaction_bounds import build_unfilterable_error
+from kingbus.statements.query_events import QueryEvent
 
 FULL = 0xFFFFFF
 TABLES = [(b"shop", b"a"), (b"crm", b"people"), (b"crm", b"secret"), (b"secret", b"a")]
@@ -101,8 +101,8 @@ def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=Fal
     offsets = np.array([*accumulate(map(len, packets), initial=0)])
     event = b""
     for first, last in pairwise(sorted({0, len(packets), *(cut % len(packets) for cut in cuts)})):
-        for step in stream.take(data, offsets, first, last):
-            if not isinstance(step, Packets):
+        for step in stream.filter_packets(data, offsets, first, last):
+            if not isinstance(step, FilteredPackets):
                 continue
             for at, end in pairwise([*step.offsets, len(step.data)]):
                 assert int.from_bytes(step.data[at : at + 3], "little") == end - at - 4
@@ -186,7 +186,9 @@ def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent
 def test_error_advises_skipping_a_transaction_only_if_no_later_changes_are_missed(text, may_skip):
     with pytest.raises(UnfilterableError) as raised:
         list(filtered([GTID, query(text)]))
-    error = unfilterable(raised.value, (bytes(range(16)), "", 1), "a.000001", 9, by_gtid=True)
+    error = build_unfilterable_error(
+        raised.value, (bytes(range(16)), "", 1), "a.000001", 9, by_gtid=True
+    )
     assert ("commit an empty transaction" in error.message) == may_skip
 
 
@@ -214,11 +216,11 @@ def test_a_compressed_transaction_is_not_held_in_memory():
 @pytest.mark.parametrize("name", ["é", "secret", "a``long_and_secret_name"])
 def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
     points, text = SavepointRenamer(), f"SAVEPOINT `{name}`".encode()
-    renamed = points.renamed(text)
+    renamed = points.rewrite_savepoint_statement(text)
     assert len(renamed) <= len(text)
     assert name.encode() not in renamed
-    assert points.renamed(b"SAVEPOINT `x`") != renamed
-    back = points.renamed(f"ROLLBACK TO `{name.upper()}`".encode())
+    assert points.rewrite_savepoint_statement(b"SAVEPOINT `x`") != renamed
+    back = points.rewrite_savepoint_statement(f"ROLLBACK TO `{name.upper()}`".encode())
     assert back.split()[-1] == renamed.split()[-1]
 
 
@@ -233,5 +235,5 @@ def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
 )
 def test_query_event_is_flagged_as_not_executed_only_for_mysql_5_sources(version, more, expected):
     event = query(b"DELETE FROM `shop`.`a`", status=b"\4" + b"\x0c\0" * 3 + more)
-    decoded = Query.decode(build_event(*event, server_id=1, crc=False))
-    assert decoded.was_not_run(version) == expected
+    decoded = QueryEvent.decode(build_event(*event, server_id=1, crc=False))
+    assert decoded.was_logged_without_executing(version) == expected

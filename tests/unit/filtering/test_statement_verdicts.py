@@ -6,11 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.filtering.statements import Action, FilterDecision, StatementFilter, judge
+from kingbus.filtering.statements import (
+    FilterAction,
+    FilterDecision,
+    StatementFilter,
+    decide_on_statement,
+)
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements import reader
-from kingbus.statements.query_events import Query
-from kingbus.statements.reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8
+from kingbus.statements.query_events import QueryEvent
+from kingbus.statements.reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8MB4_COLLATION_ID
 
 PATTERNS = TablePatterns.parse("shop.*,crm.a,crm.b,crm.é")
 
@@ -121,25 +126,27 @@ REPLACED = {
 
 
 def verdict(
-    text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8
+    text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8MB4_COLLATION_ID
 ) -> FilterDecision:
     data = text.encode() if isinstance(text, str) else text
-    return judge(data, database=database, patterns=PATTERNS, sql_mode=mode, charset=charset)
+    return decide_on_statement(
+        data, database=database, patterns=PATTERNS, sql_mode=mode, charset=charset
+    )
 
 
 @pytest.mark.parametrize("text", KEPT.splitlines())
 def test_table_filter_keeps_statements_that_affect_the_selected_tables(text: str) -> None:
-    assert verdict(text) == FilterDecision(Action.KEEP)
+    assert verdict(text) == FilterDecision(FilterAction.KEEP)
 
 
 @pytest.mark.parametrize("text", DROPPED.splitlines())
 def test_table_filter_drops_statements_that_do_not_affect_the_selected_tables(text: str) -> None:
-    assert verdict(text) == FilterDecision(Action.DROP)
+    assert verdict(text) == FilterDecision(FilterAction.DROP)
 
 
 @pytest.mark.parametrize("text", REFUSED.splitlines())
 def test_table_filter_error_does_not_reveal_the_names_of_filtered_tables(text: str) -> None:
-    assert verdict(text).action is Action.REFUSE
+    assert verdict(text).action is FilterAction.REFUSE
     assert "secret" not in repr(verdict(text))
 
 
@@ -159,7 +166,7 @@ def test_rewritten_statements_have_the_expected_text(text: str) -> None:
 def test_statement_linking_a_selected_table_to_a_filtered_table_is_a_permanent_error(
     text: str,
 ) -> None:
-    assert verdict(text).is_lasting
+    assert verdict(text).is_unsafe_to_skip
     assert "crm.a" in verdict(text).reason
     assert "secret" not in verdict(text).reason
 
@@ -176,37 +183,41 @@ def test_table_filter_decision_does_not_depend_on_statement_length(
 def test_table_filter_drops_statement_format_dml_unless_it_may_affect_selected_tables() -> None:
     statements, sums = StatementFilter(PATTERNS), b"DELETE FROM t WHERE db = 'a' AND tbl = 'b'"
     for text, status, action in (
-        (b"DELETE FROM t", b"\x0c\x02p\0q\0", Action.DROP),
-        (b"DELETE FROM t", b"\x0c\x02p\0shop\0", Action.REFUSE),
-        (b"DELETE FROM t", b"\x0c\x02\0p\0", Action.REFUSE),
-        (b"DELETE FROM t", b"\x0c\xfe", Action.REFUSE),
-        (sums, b"\x0c\x02p\0shop\0", Action.REFUSE),
-        (sums, b"", Action.DROP),
-        (b"CREATE TRIGGER x AFTER DELETE ON t FOR EACH ROW CALL y()", b"", Action.DROP),
-        (sums, b"", Action.REFUSE),
-        (b"RENAME TABLE t TO u, v TO t", b"", Action.DROP),
-        (sums, b"", Action.DROP),
-        (b"RENAME TABLE t TO v, u TO t", b"", Action.DROP),
-        (b"DROP TABLE T", b"", Action.DROP),
-        (sums, b"", Action.REFUSE),
-        (b"DROP TRIGGER x", b"", Action.DROP),
-        (sums, b"", Action.DROP),
-        (b"CREATE VIEW w AS SELECT f()", b"", Action.DROP),
-        (b"REPLACE INTO t (db, tbl, chunk, n) SELECT 1, 1, 1, COUNT(*) FROM w", b"", Action.REFUSE),
+        (b"DELETE FROM t", b"\x0c\x02p\0q\0", FilterAction.DROP),
+        (b"DELETE FROM t", b"\x0c\x02p\0shop\0", FilterAction.REFUSE),
+        (b"DELETE FROM t", b"\x0c\x02\0p\0", FilterAction.REFUSE),
+        (b"DELETE FROM t", b"\x0c\xfe", FilterAction.REFUSE),
+        (sums, b"\x0c\x02p\0shop\0", FilterAction.REFUSE),
+        (sums, b"", FilterAction.DROP),
+        (b"CREATE TRIGGER x AFTER DELETE ON t FOR EACH ROW CALL y()", b"", FilterAction.DROP),
+        (sums, b"", FilterAction.REFUSE),
+        (b"RENAME TABLE t TO u, v TO t", b"", FilterAction.DROP),
+        (sums, b"", FilterAction.DROP),
+        (b"RENAME TABLE t TO v, u TO t", b"", FilterAction.DROP),
+        (b"DROP TABLE T", b"", FilterAction.DROP),
+        (sums, b"", FilterAction.REFUSE),
+        (b"DROP TRIGGER x", b"", FilterAction.DROP),
+        (sums, b"", FilterAction.DROP),
+        (b"CREATE VIEW w AS SELECT f()", b"", FilterAction.DROP),
+        (
+            b"REPLACE INTO t (db, tbl, chunk, n) SELECT 1, 1, 1, COUNT(*) FROM w",
+            b"",
+            FilterAction.REFUSE,
+        ),
     ):
-        found = statements.judge(Query(b"", status, b"p", text), text, "8.4.0")
+        found = statements.decide_on_query_event(QueryEvent(b"", status, b"p", text), text, "8.4.0")
         assert found.action is action, (text, status)
 
 
 def test_unlisted_default_database_is_removed_from_a_kept_statement() -> None:
-    assert verdict("TRUNCATE crm.a", "secret") == FilterDecision(Action.KEEP, database="")
+    assert verdict("TRUNCATE crm.a", "secret") == FilterDecision(FilterAction.KEEP, database="")
 
 
 @pytest.mark.parametrize(
     ("quoted", "mode", "charset"),
     [
-        (b"'\\'", NO_BACKSLASH_ESCAPES, UTF8),
-        (b'"\\"', ANSI_QUOTES, UTF8),
+        (b"'\\'", NO_BACKSLASH_ESCAPES, UTF8MB4_COLLATION_ID),
+        (b'"\\"', ANSI_QUOTES, UTF8MB4_COLLATION_ID),
         *((b"'\xe0\\'", 0, charset) for charset in (1, 13, 28, 95, 248)),
         (b"`\xe0``", 0, 28),
     ],
@@ -215,15 +226,15 @@ def test_quoted_strings_are_parsed_with_the_sources_sql_mode_and_charset(
     quoted: bytes, mode: int, charset: int
 ) -> None:
     text = b"ALTER TABLE a COMMENT %s, RENAME secret -- %s" % (quoted, quoted[:1])
-    assert verdict(text).action is Action.KEEP
+    assert verdict(text).action is FilterAction.KEEP
     assert verdict(text, mode=mode, charset=charset).text == b"DROP TABLE a"
 
 
 def test_table_names_are_decoded_in_the_clients_character_set() -> None:
-    assert verdict(b"TRUNCATE \xe9", charset=8).action is Action.KEEP
-    assert verdict("DROP TABLE é", charset=8).action is Action.REFUSE
+    assert verdict(b"TRUNCATE \xe9", charset=8).action is FilterAction.KEEP
+    assert verdict("DROP TABLE é", charset=8).action is FilterAction.REFUSE
     for text in (b"TRUNCATE a\xa0", b"TRUNCATE TABLE \xa0shop.a", b"TRUNCATE shop.a\xa0"):
-        assert verdict(text, charset=8).action is Action.REFUSE
+        assert verdict(text, charset=8).action is FilterAction.REFUSE
 
 
 _ALL = st.sampled_from([*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED])
@@ -234,34 +245,36 @@ def test_any_text_gets_a_verdict(
     one: str, cut: int, noise: bytes, other: str, charset: int
 ) -> None:
     found = verdict(one[:cut].encode() + noise + other[cut:].encode(), charset=charset)
-    assert bool(found.reason) == (found.action is Action.REFUSE)
+    assert bool(found.reason) == (found.action is FilterAction.REFUSE)
 
 
 @pytest.mark.parametrize(
     ("text", "sent"),
     [
-        ("CREATE DATABASE t2", Action.KEEP),
-        ("CREATE DATABASE t1", Action.DROP),
-        ("DROP DATABASE t1", Action.DROP),
-        ("DROP DATABASE shop", Action.KEEP),
-        ("DROP DATABASE IF EXISTS t2", Action.KEEP),
+        ("CREATE DATABASE t2", FilterAction.KEEP),
+        ("CREATE DATABASE t1", FilterAction.DROP),
+        ("DROP DATABASE t1", FilterAction.DROP),
+        ("DROP DATABASE shop", FilterAction.KEEP),
+        ("DROP DATABASE IF EXISTS t2", FilterAction.KEEP),
         ("drop schema `t2` /* old */;", b"DROP DATABASE IF EXISTS `t2`"),
         ("DROP TABLE order_1, order_drafts, users", b"DROP TABLE order_1"),
-        ("RENAME TABLE order_1 TO order_2", Action.KEEP),
+        ("RENAME TABLE order_1 TO order_2", FilterAction.KEEP),
         ("RENAME TABLE order_1 TO order_drafts", b"DROP TABLE order_1"),
-        ("RENAME TABLE order_drafts TO order_1", Action.REFUSE),
-        ("CREATE TABLE _order_drafts_gho LIKE order_drafts", Action.DROP),
+        ("RENAME TABLE order_drafts TO order_1", FilterAction.REFUSE),
+        ("CREATE TABLE _order_drafts_gho LIKE order_drafts", FilterAction.DROP),
         (
             "RENAME TABLE order_drafts TO _order_drafts_del, _order_drafts_gho TO order_drafts",
-            Action.DROP,
+            FilterAction.DROP,
         ),
-        ("RENAME TABLE order_1 TO _order_1_del, _order_1_gho TO order_1", Action.KEEP),
-        ("ALTER TABLE order_1 EXCHANGE PARTITION p WITH TABLE order_drafts", Action.REFUSE),
+        ("RENAME TABLE order_1 TO _order_1_del, _order_1_gho TO order_1", FilterAction.KEEP),
+        ("ALTER TABLE order_1 EXCHANGE PARTITION p WITH TABLE order_drafts", FilterAction.REFUSE),
     ],
 )
 def test_statements_are_filtered_by_wildcard_and_exclusion_patterns(
-    text: str, sent: Action | bytes
+    text: str, sent: FilterAction | bytes
 ) -> None:
     patterns = TablePatterns.parse("shop.order_*,!shop.order_drafts,t*.orders,!t1.*")
-    ruling = judge(text.encode(), database="shop", patterns=patterns, sql_mode=0, charset=0)
+    ruling = decide_on_statement(
+        text.encode(), database="shop", patterns=patterns, sql_mode=0, charset=0
+    )
     assert (ruling.text or ruling.action) == sent

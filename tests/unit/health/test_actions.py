@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import kingbus
-from kingbus.health.checks.finding import finding
+from kingbus.health.checks.finding import build_finding
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from tests.support.printed_commands import assert_complete, usage_error
 
@@ -45,9 +45,9 @@ def test_every_suggested_command_has_all_required_arguments() -> None:
         if MAKES_PROBLEMS.search(code := path.read_text()):
             texts += texts_in(ast.parse(code))
     texts = [text for text in texts if "kingbus " in text and text not in BEGINNINGS]
-    found = [finding("stray", "a", "b", action=text) for text in texts]
+    found = [build_finding("stray", "a", "b", action=text) for text in texts]
     assert len(found) > 80
-    found += [each.of_channel("c").with_options(admin="http://n1:9595") for each in found]
+    found += [each.with_channel_name("c").with_options(admin="http://n1:9595") for each in found]
     assert_complete(*(each.action for each in found))
 
 

@@ -16,7 +16,12 @@ from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
 from kingbus.cli.main import invoke
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import Finding, finding, group_findings, worst_finding_level
+from kingbus.health.checks.finding import (
+    Finding,
+    build_finding,
+    group_findings,
+    worst_finding_level,
+)
 from kingbus.health.replica_states import State
 from kingbus.health.status_rows import replica_rows
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
@@ -51,18 +56,20 @@ def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(
     """BROKEN is never OK, and doctor fails for whatever is listed."""
     assert judged(healthy) == ("OK 3 of 3 members up; 1 more failure is tolerated", [])
     for code, kind in PROBLEM_KINDS_BY_CODE.items():
-        for is_mild in {False, bool(kind.mild_if)}:
-            found = finding(code, "n1", "it is ill", is_mild=is_mild)
+        for is_mild in {False, bool(kind.only_warning_if)}:
+            found = build_finding(code, "n1", "it is ill", is_mild=is_mild)
             is_ok = derive_cluster_verdict(healthy["cluster"], [found]).status == "OK"
             assert is_ok == (found.severity == "warning"), code
-            assert not (is_ok and found.is_broken), code
+            assert not (is_ok and found.breaks_functionality), code
             assert worst_finding_level([found]) != "OK"
             assert "`" not in found.action, code
 
 
 def test_every_command_in_a_suggested_action_gets_the_channel_and_admin_options() -> None:
     ways = "Wait, or: `kingbus source give-up 0-1-5`. Or: `kingbus source start`"
-    found = finding("stray", "a", "b", action=ways).of_channel("c").with_options(admin="u")
+    found = (
+        build_finding("stray", "a", "b", action=ways).with_channel_name("c").with_options(admin="u")
+    )
     assert found.action.split("`")[1::2] == [
         "kingbus source give-up --channel c 0-1-5 --admin u",
         "kingbus source start --channel c --admin u",
@@ -134,8 +141,12 @@ def test_a_replicas_state_has_the_same_name_in_status_doctor_events_and_the_page
     fault(facts)
     (found,), (gone,) = find_problems(facts, NOW), facts["cluster_status"]["away"]
     known = seen("b", None, is_cut_off=gone["is_cut_off"])
-    need = replace(known.need, refusal=gone.get("refusal", ""), seen_seconds_ago=60)
-    (event,) = observations.replicas([replace(known, need=need)], {0: ""}, facts["archive"])
+    need = replace(
+        known.retention_need, dump_refusal_reason=gone.get("refusal", ""), seen_seconds_ago=60
+    )
+    (event,) = observations.replicas(
+        [replace(known, retention_need=need)], {0: ""}, facts["archive"]
+    )
     *_, in_page = build_replica_rows(facts["cluster_status"], {}, facts["archive"])
     assert {replica_rows(facts)[0]["state"], in_page["state"], event.state} == {state}
     assert event.code == found.code

@@ -12,7 +12,7 @@ from kingbus.admin.api import replies, schema
 from kingbus.cli.main import invoke
 from kingbus.cli.status import _print_status_report
 from kingbus.health.checks.examination import find_problems
-from kingbus.health.site import Site, summarize_channels
+from kingbus.health.site import ChannelServersSummary, summarize_channels
 from tests.support.admin.running_api import RunningApi
 from tests.support.first_screen_terminal import answers_in, first_screen, instances_in
 from tests.support.health.reports import Captured, Facts, dead, healthy
@@ -80,7 +80,7 @@ def guarded(healthy: Facts, count: int = 3, **told: Any) -> Facts:
     return report
 
 
-def site_of(report: Any) -> Site:
+def site_of(report: Any) -> ChannelServersSummary:
     (site,) = summarize_channels(report, find_problems(report, time.time()), time.time())
     return site
 

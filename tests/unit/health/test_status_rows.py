@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.output import say
+from kingbus.cli.common.output import print_stdout
 from kingbus.cli.main import invoke
 from kingbus.cli.status import _print_status_or_error, watched
 from kingbus.health.status_rows import format_log_retention_lines
@@ -161,7 +161,7 @@ def test_status_watch_exits_on_ctrl_c(capsys: Captured) -> None:
         if len(waited) == 3:
             raise KeyboardInterrupt
 
-    watched(lambda: say("a page"), pause)
+    watched(lambda: print_stdout("a page"), pause)
     assert capsys.readouterr().out == "a page\n" * 3
 
 

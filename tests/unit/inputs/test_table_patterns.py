@@ -21,7 +21,7 @@ def test_table_names_in_patterns_are_matched_literally() -> None:
     assert patterns.matches("a,`.", "*")
     assert not patterns.matches("a,`.", "any")
     assert not patterns.matches("crm", "axb")
-    assert patterns.unmatched([("my-shop", "t"), ("a,`.", "*")]) == ("crm.a_b",)
+    assert patterns.inclusions_without_match([("my-shop", "t"), ("a,`.", "*")]) == ("crm.a_b",)
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ def test_a_letter_case_mismatch_is_an_error_unless_quoted_or_case_is_ignored() -
     assert "the source has shop.*" in TablePatterns.parse("Shop.*").case_error("shop", "t")
     assert not TablePatterns.parse("`Shop`.*").case_error("shop", "t")
     assert not TablePatterns.parse("Shop.*,shop.*").case_error("shop", "t")
-    assert TablePatterns.of(["Shop.T"], ignore_case=True).matches("shOp", "t")
+    assert TablePatterns.from_patterns(["Shop.T"], ignore_case=True).matches("shOp", "t")
 
 
 @pytest.mark.parametrize(
@@ -115,8 +115,8 @@ def test_database_matches_the_patterns_unless_all_its_matching_tables_are_exclud
 
 def test_pattern_matching_only_excluded_tables_is_reported_as_matching_nothing() -> None:
     patterns, tables = TablePatterns.parse("s.a*,s.b*,!s.b1,!s.c"), [("s", "a1"), ("s", "b1")]
-    assert patterns.unmatched(tables) == ("s.b*",)
-    assert patterns.unmatched_exclusions(tables) == ("!s.c",)
+    assert patterns.inclusions_without_match(tables) == ("s.b*",)
+    assert patterns.exclusions_without_match(tables) == ("!s.c",)
 
 
 def test_matching_many_wildcard_patterns_does_not_multiply_the_cost() -> None:
@@ -162,8 +162,8 @@ def test_a_list_means_what_regular_expressions_say(
     )
     assert patterns.may_match_in_database(db) or signs != {False}
     assert TablePatterns.parse(str(patterns), ignore_case) == patterns
-    wider = patterns.patterns_extended_by([exact_table_pattern(db, table)])
-    assert TablePatterns.of(wider, ignore_case).matches(db, table)
+    wider = patterns.patterns_with_tables_added([exact_table_pattern(db, table)])
+    assert TablePatterns.from_patterns(wider, ignore_case).matches(db, table)
 
 
 FORMER_NAME = r"`(?:[^`\0]|``)++`|(?:[\w$-]|[^\0-\x9f\s])++"
@@ -182,12 +182,12 @@ def test_a_pattern_of_an_earlier_release_keeps_its_meaning(
     former = FORMER_PATTERN.fullmatch(text)
     if not former:
         try:
-            texts = TablePatterns.of([text, "other.table"]).texts
+            texts = TablePatterns.from_patterns([text, "other.table"]).texts
         except ValueError:
             return
         assert has_wildcards_or_exclusions(texts), "an older member could not read it"
         return
-    patterns = TablePatterns.of([text], ignore_case)
+    patterns = TablePatterns.from_patterns([text], ignore_case)
     assert patterns.texts == (f"{former[1]}.{former[2]}",)
     assert not has_wildcards_or_exclusions(patterns.texts)
     db, table = (it[1:-1].replace("``", "`") if it[0] == "`" else it for it in former.groups())

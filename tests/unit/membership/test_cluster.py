@@ -219,14 +219,14 @@ def test_promoting_a_learner_requires_it_to_be_up_if_the_new_majority_needs_it()
 def test_voter_replacement_goes_through_a_joint_configuration():
     """Both are members until the old half is left; then the old one is removed for ever."""
     joint = cluster_of(1, 2, 3, learners=(4,)).apply(10, swap(3, 4))
-    assert (joint.voters, joint.outgoing, joint.learners) == ((1, 2, 4), (1, 2, 3), ())
+    assert (joint.voters, joint.outgoing_voter_ids, joint.learners) == ((1, 2, 4), (1, 2, 3), ())
     assert [each.id for each in joint] == [1, 2, 3, 4]
     for change in (add(5), remove(2), update(1, "http://x:1"), swap(1, 5)):
         with pytest.raises(JointConfigurationError):
             joint.apply(11, change)
 
     after = joint.left(11)
-    assert (after.voters, after.outgoing, after.index) == ((1, 2, 4), (), 11)
+    assert (after.voters, after.outgoing_voter_ids, after.index) == ((1, 2, 4), (), 11)
     assert after == Cluster.from_record(after.to_record())
     with pytest.raises(RemovedMemberError):
         after.find("n3")
@@ -282,7 +282,7 @@ def test_membership_change_needs_a_live_majority_in_every_intermediate_configura
             continue
         for up in itertools.product((False, True), repeat=len(members)):
             active = set(itertools.compress(members, up))
-            led_through = (found.voters, after.voters, after.outgoing)
+            led_through = (found.voters, after.voters, after.outgoing_voter_ids)
             wanted = all(decides(voters, active) for voters in led_through)
             if change.kind is ChangeKind.UPDATE and size > 1:
                 # It may be away from then on; a single voter has nobody to be away from.
@@ -360,7 +360,7 @@ def test_whatever_happens_the_membership_is_sound(history):
         assert len({each.name for each in found}) == len(found)
         assert not {each.id for each in found} & found.removed
         assert found.removed >= before.removed
-        assert bool(found.outgoing) == found.is_joint
+        assert bool(found.outgoing_voter_ids) == found.is_joint
         assert Cluster.from_record(found.to_record()) == found
 
 
@@ -387,7 +387,7 @@ def test_parsing_the_initial_cluster_reports_every_problem():
     """All that is wrong is reported at once, each with the part that it is about."""
     with pytest.raises(ConfigError) as caught:
         parse_initial_cluster("a,b=http://0.0.0.0:1,c=http://h:1,d=http://h:1,=http://h:2")
-    found = [(problem.key, problem.got) for problem in caught.value.problems]
+    found = [(problem.key, problem.invalid_value) for problem in caught.value.problems]
 
     assert found == [
         ("initial-cluster", got)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kingbus.mysql.answers import AnswerReader, SentinelQuery, result_of
+from kingbus.mysql.answers import AnswerReader, SentinelQuery, decode_text_result_set
 from kingbus.mysql.packet import encode_payload
-from kingbus.mysql.result_charsets import UTF8, WIDE, Charset
+from kingbus.mysql.result_charsets import UTF8, WIDE_CHARSETS, Charset
 from kingbus.mysql.resultset import Column, ResultSet
 
 
@@ -13,7 +13,7 @@ def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
     return b"".join(encode_payload(payload, number)[0] for number, payload in payloads)
 
 
-@pytest.mark.parametrize("charset", [UTF8, *WIDE], ids=lambda each: each.name)
+@pytest.mark.parametrize("charset", [UTF8, *WIDE_CHARSETS], ids=lambda each: each.name)
 def test_sentinel_query_result_is_found_in_the_reply_stream_at_any_read_size(
     charset: Charset,
 ) -> None:
@@ -25,7 +25,7 @@ def test_sentinel_query_result_is_found_in_the_reply_stream_at_any_read_size(
             blocks = (stream[at : at + size] for at in range(0, len(stream), size))
             marker, reader, copied = SentinelQuery(name), AnswerReader(), b""
             while not marker.answer:
-                copied += marker.earlier(next(blocks))
+                copied += marker.extract_earlier_responses(next(blocks))
             assert copied == before
             assert reader.feed(marker.answer) or any(map(reader.feed, blocks))
-            assert result_of(reader.payloads) == own
+            assert decode_text_result_set(reader.payloads) == own

@@ -69,8 +69,10 @@ def test_password_verifier_round_trips_and_accepts_only_its_own_password() -> No
     """The stored bytes bring back a verifier that opens with its password only."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT)
 
-    assert auth.Verifier.stored(sha2=verifier.sha2, native=verifier.native) == verifier
-    assert b"hunter2" not in verifier.sha2
+    assert (
+        auth.Verifier.stored(sha2=verifier.encoded_scrypt_hash, native=verifier.native) == verifier
+    )
+    assert b"hunter2" not in verifier.encoded_scrypt_hash
     assert repr(verifier) == "Verifier()"
     assert verifier.native == auth.native_digest(b"hunter2")
     assert verifier.check_password(b"hunter2")
@@ -81,7 +83,7 @@ def test_password_verifier_without_a_native_password_hash_loads_without_that_has
     """Users that no old replica needs have no unsalted hash stored."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT, native=False)
 
-    assert auth.Verifier.stored(sha2=verifier.sha2, native=b"").native is None
+    assert auth.Verifier.stored(sha2=verifier.encoded_scrypt_hash, native=b"").native is None
 
 
 @pytest.mark.parametrize(

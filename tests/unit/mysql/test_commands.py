@@ -10,10 +10,10 @@ from kingbus.mysql.commands import (
     BinlogDump,
     BinlogDumpGtid,
     CloseStatement,
-    Execute,
+    ExecuteStatement,
     InitDb,
     Ping,
-    Prepare,
+    PrepareStatement,
     Query,
     Quit,
     RegisterReplica,
@@ -102,8 +102,8 @@ def test_queries_and_simple_commands_are_decoded_by_their_first_byte() -> None:
     assert decode(b"\x0e") == Ping()
     assert decode(b"\x01") == Quit()
     assert decode(b"\x02mysql") == InitDb(name="mysql")
-    assert decode(b"\x16SELECT ?") == Prepare(sql="SELECT ?")
-    assert decode(b"\x17\x07\0\0\0\0\x01\0\0\0") == Execute(statement_id=7)
+    assert decode(b"\x16SELECT ?") == PrepareStatement(sql="SELECT ?")
+    assert decode(b"\x17\x07\0\0\0\0\x01\0\0\0") == ExecuteStatement(statement_id=7)
     assert decode(b"\x19\x07\0\0\0") == CloseStatement(statement_id=7)
     assert decode(b"\x1a\x07\0\0\0") == ResetStatement(statement_id=7)
     assert decode(b"\x1c\x07\0\0\0\x01\0\0\0") == UnknownCommand(code=0x1C)

@@ -44,11 +44,11 @@ def test_frames_round_trip(each: Codec, data: bytes, cut: int) -> None:
     out = b""
     for part in (frame[:cut], frame[cut:]):
         reader.feed(part)
-        out += reader.next_piece() or b""
+        out += reader.next_frame_content() or b""
 
     assert out == data
     assert len(frame) <= len(data) + HEADER_SIZE
-    assert reader.next_piece() is None
+    assert reader.next_frame_content() is None
     assert reader.next_sequence == 1
 
 
@@ -95,7 +95,7 @@ def test_frames_whose_payload_does_not_match_their_header_are_refused(
     reader.feed(len(body).to_bytes(3, "little") + b"\0" + (100).to_bytes(3, "little") + body)
 
     with pytest.raises(MalformedPacketError, match="a compressed packet"):
-        reader.next_piece()
+        reader.next_frame_content()
 
 
 def test_compressed_frames_carry_sequence_numbers() -> None:
@@ -103,10 +103,10 @@ def test_compressed_frames_carry_sequence_numbers() -> None:
     reader = FrameReader(ZlibCodec())
     for number in [*range(256), 0, 1, 0, 1, 2]:
         reader.feed(encode_frame(ZlibCodec(), b"x", number))
-        assert reader.next_piece() == b"x"
+        assert reader.next_frame_content() == b"x"
     reader.feed(encode_frame(ZlibCodec(), b"x", 4))
     with pytest.raises(PacketsOutOfOrderError):
-        reader.next_piece()
+        reader.next_frame_content()
 
 
 @pytest.mark.parametrize(

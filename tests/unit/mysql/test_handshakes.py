@@ -5,7 +5,7 @@ import pytest
 from kingbus.mysql.constants import Capability
 from kingbus.mysql.errors import BadHandshakeError
 from kingbus.mysql.messages import HandshakeResponse, SslRequest
-from kingbus.mysql.server import LoginAccepted, LoginRequest, Send
+from kingbus.mysql.server import LoginAccepted, LoginRequest, SendToClient
 from tests.support.mysql.logins import (
     CACHED,
     FLAGS,
@@ -58,7 +58,7 @@ def test_unsupported_auth_plugin_triggers_an_auth_switch_in_the_same_login() -> 
     """Whatever was answered for it is not looked at."""
     for plugin in ("mysql_clear_password", "sha256_password", "client_ed25519", "dialog", ""):
         events, _ = login(connection(), CACHED, response(FLAGS, plugin), SCRAMBLE)
-        assert events == [LoginRequest, Send, LoginAccepted]
+        assert events == [LoginRequest, SendToClient, LoginAccepted]
 
 
 def test_a_request_for_tls_that_was_not_offered_gets_error_1043() -> None:

@@ -15,18 +15,18 @@ def test_client_over_the_shared_memory_limit_gets_error_4081() -> None:
     account = ClientMemory(all_max=100)
     shares = [Share(account) for _ in range(3)]
     for share in shares:
-        share.hold(30)
+        share.set_reserved_bytes(30)
 
     with pytest.raises(MemoryExceededError) as caught:
-        shares[0].hold(50)
+        shares[0].set_reserved_bytes(50)
     assert caught.value.code == 4081
-    shares[0].hold(40)
-    shares[0].hold(10)
-    shares[1].hold(50)
+    shares[0].set_reserved_bytes(40)
+    shares[0].set_reserved_bytes(10)
+    shares[1].set_reserved_bytes(50)
     for share in shares:
-        share.hold(0)
+        share.set_reserved_bytes(0)
     assert account.held == 0
-    Share(account).hold(70)
+    Share(account).set_reserved_bytes(70)
     assert account.held == 0
 
 

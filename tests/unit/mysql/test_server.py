@@ -29,16 +29,16 @@ from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
     NEED_DATA,
     PAUSED,
-    CheckPassword,
-    DumpInput,
+    ClientPacketDuringDump,
+    ConnectionPhase,
     LoginAccepted,
     LoginRefused,
     LoginRequest,
-    Phase,
-    Send,
+    NoEventReason,
+    PasswordCheckRequest,
+    SendToClient,
     ServerConnection,
     TlsRequested,
-    Wait,
 )
 from tests.support.mysql.logins import (
     CACHED,
@@ -80,7 +80,7 @@ def test_sha2_login_without_a_cached_digest_uses_the_rsa_public_key() -> None:
     encrypted = encrypt_password(PASSWORD, SALT, KEY.public_pem)
     events, sent = login(conn, KNOWN, answer(sha2_scramble(PASSWORD, SALT)), b"\x02", encrypted)
 
-    assert events == [LoginRequest, Send, Send, CheckPassword, LoginAccepted]
+    assert events == [LoginRequest, SendToClient, SendToClient, PasswordCheckRequest, LoginAccepted]
     assert sent[0] == bytes.fromhex("020000020104")
     assert sent[1][4:] == b"\x01" + KEY.public_pem
     assert sent[2] == bytes.fromhex("07000006" + OK)
@@ -97,11 +97,11 @@ def test_sha2_full_authentication_over_tls_accepts_a_cleartext_password() -> Non
     conn.tls_started()
     conn.receive_data(packet(answer(sha2_scramble(PASSWORD, SALT), flags=flags), 2))
     events, sent = login(conn, KNOWN)
-    assert events == [LoginRequest, Send]
+    assert events == [LoginRequest, SendToClient]
     conn.receive_data(packet(PASSWORD + b"\0", 4))
     events, sent = login(conn, KNOWN)
 
-    assert events == [CheckPassword, LoginAccepted]
+    assert events == [PasswordCheckRequest, LoginAccepted]
     assert sent == [bytes.fromhex("07000005" + OK)]
 
 
@@ -114,9 +114,9 @@ def test_wrong_password_and_unknown_user_get_identical_login_responses(
     encrypted = encrypt_password(b"wrong", SALT, KEY.public_pem)
     events, sent = login(conn, account, answer(sha2_scramble(b"wrong", SALT)), b"\x02", encrypted)
 
-    assert events == [LoginRequest, Send, Send, CheckPassword, LoginRefused]
+    assert events == [LoginRequest, SendToClient, SendToClient, PasswordCheckRequest, LoginRefused]
     assert b"using password: YES" in sent[-1]
-    assert conn.phase is Phase.CLOSED
+    assert conn.phase is ConnectionPhase.CLOSED
 
 
 def test_an_unknown_user_is_refused_even_if_the_password_check_succeeds() -> None:
@@ -149,7 +149,7 @@ def test_a_login_without_a_password_reports_using_password_no_for_every_plugin(
     """The error says that no password was used, to known and unknown users alike."""
     events, sent = login(connection(auth_plugin=greeted), account, *payloads)
 
-    assert events == [LoginRequest, *[Send] * (len(payloads) - 1), LoginRefused]
+    assert events == [LoginRequest, *[SendToClient] * (len(payloads) - 1), LoginRefused]
     assert b"using password: NO" in sent[-1]
 
 
@@ -184,7 +184,7 @@ def test_native_password_client_without_a_scramble_gets_an_auth_switch_with_same
     scramble = native_scramble(PASSWORD, SALT)
     events, sent = login(conn, KNOWN, answer(b"", NATIVE), scramble)
 
-    assert events == [LoginRequest, Send, LoginAccepted]
+    assert events == [LoginRequest, SendToClient, LoginAccepted]
     assert sent[0][4:] == b"\xfe" + NATIVE.encode() + b"\0" + SALT + b"\0"
     assert sent[1] == bytes.fromhex("07000004" + OK)
 
@@ -199,7 +199,7 @@ def test_native_password_login_rejects_a_wrong_scramble(
     scramble = native_scramble(password, SALT)
     events, _ = login(connection(), account, answer(b"", NATIVE), scramble)
 
-    assert events == [LoginRequest, Send, LoginRefused]
+    assert events == [LoginRequest, SendToClient, LoginRefused]
 
 
 @pytest.mark.parametrize("greeted", [SHA2, NATIVE])
@@ -217,7 +217,7 @@ def test_native_password_login_fails_for_an_account_without_a_native_hash(
     ):
         conn = connection(auth_plugin=greeted)
         events, sent = login(conn, account, answer(first, NATIVE), scramble)
-        assert events == [LoginRequest, Send, LoginAccepted if accepted else Send]
+        assert events == [LoginRequest, SendToClient, LoginAccepted if accepted else SendToClient]
         assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
@@ -227,7 +227,7 @@ def test_sha2_client_gets_an_auth_switch_when_the_greeting_names_native_password
     scramble = sha2_scramble(PASSWORD, SALT)
     events, sent = login(conn, CACHED, answer(b"", SHA2), scramble)
 
-    assert events == [LoginRequest, Send, LoginAccepted]
+    assert events == [LoginRequest, SendToClient, LoginAccepted]
     assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
@@ -266,7 +266,7 @@ def test_unsupported_auth_plugins_are_switched_to_the_servers_plugin() -> None:
     scramble = sha2_scramble(PASSWORD, SALT)
     events, sent = login(connection(), CACHED, answer(b"xx", "dialog"), scramble)
 
-    assert events == [LoginRequest, Send, LoginAccepted]
+    assert events == [LoginRequest, SendToClient, LoginAccepted]
     assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
@@ -298,7 +298,9 @@ def test_tls_is_refused_where_it_was_not_offered() -> None:
 
 def test_reprs_of_accounts_and_events_hide_passwords() -> None:
     """Neither events nor accounts show what they carry."""
-    shown = repr([CheckPassword(password=PASSWORD), CACHED, VERIFIER, Send(data=PASSWORD)])
+    shown = repr(
+        [PasswordCheckRequest(password=PASSWORD), CACHED, VERIFIER, SendToClient(data=PASSWORD)]
+    )
 
     assert "hunter2" not in shown
 
@@ -321,7 +323,7 @@ def test_protocol_error_sends_one_err_packet_and_closes_the_connection() -> None
         assert conn.next_event() is PAUSED
         sent = conn.send_error(caught.value)
         assert sent[4:7] == b"\xff" + code.to_bytes(2, "little")
-        assert conn.phase is Phase.CLOSED
+        assert conn.phase is ConnectionPhase.CLOSED
         assert conn.next_event() is NEED_DATA
 
 
@@ -355,7 +357,7 @@ def test_connection_stays_open_after_a_command_error() -> None:
     conn.next_event()
     conn.send_error(MySQLError(1064, "42000", "You have an error"))
 
-    assert conn.phase is Phase.COMMAND
+    assert conn.phase is ConnectionPhase.COMMAND
 
 
 def test_result_set_terminator_follows_the_clients_capability_flags() -> None:
@@ -426,7 +428,7 @@ def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() 
     error = conn.send_error(MySQLError(1236, "HY000", "gone"))
 
     assert error[3] == 0
-    assert conn.phase is Phase.CLOSED
+    assert conn.phase is ConnectionPhase.CLOSED
 
 
 def test_non_blocking_dump_ends_with_an_eof_packet() -> None:
@@ -434,7 +436,7 @@ def test_non_blocking_dump_ends_with_an_eof_packet() -> None:
     conn = dumping()
 
     assert conn.end_dump() == bytes.fromhex("05000001fe00000200")
-    assert conn.phase is Phase.CLOSED
+    assert conn.phase is ConnectionPhase.CLOSED
 
 
 def test_client_packets_during_a_dump_are_discarded_unless_semi_sync_reads_them() -> None:
@@ -445,8 +447,8 @@ def test_client_packets_during_a_dump_are_discarded_unless_semi_sync_reads_them(
 
     assert deaf.next_event() is NEED_DATA
     assert not deaf.has_partial_packet
-    assert listening.next_event() == DumpInput(payload=b"\xefone")
-    assert listening.next_event() == DumpInput(payload=b"\xeftwo")
+    assert listening.next_event() == ClientPacketDuringDump(payload=b"\xefone")
+    assert listening.next_event() == ClientPacketDuringDump(payload=b"\xeftwo")
 
 
 def conversation(chunks: list[bytes]) -> list[object]:
@@ -461,7 +463,7 @@ def conversation(chunks: list[bytes]) -> list[object]:
                 events.append(str(error))
                 conn.send_error(error)
                 return events
-            if isinstance(event, Wait):
+            if isinstance(event, NoEventReason):
                 break
             events.append(event)
             match event:
@@ -469,9 +471,9 @@ def conversation(chunks: list[bytes]) -> list[object]:
                     conn.set_account(CACHED)
                 case LoginAccepted():
                     conn.accept_login()
-                case LoginRefused() | CheckPassword():
+                case LoginRefused() | PasswordCheckRequest():
                     return events
-                case Send() | DumpInput():
+                case SendToClient() | ClientPacketDuringDump():
                     pass
                 case BinlogDumpGtid():
                     conn.begin_dump(event, read_input=True)

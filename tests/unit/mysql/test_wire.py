@@ -49,7 +49,7 @@ def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None
     """Whatever the bytes, a read gives bytes of the packet or a MalformedPacketError."""
     reader = PayloadFieldReader(data)
     reads = [
-        lambda: reader.take(7, "x"),
+        lambda: reader.read_bytes(7, "x"),
         lambda: reader.uint(4, "x"),
         lambda: reader.lenenc_int("x"),
         lambda: reader.lenenc_bytes("x"),

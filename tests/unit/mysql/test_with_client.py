@@ -14,13 +14,13 @@ from kingbus.mysql.commands import Ping, Query, Quit
 from kingbus.mysql.errors import access_denied, not_supported_error
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
-    CheckPassword,
     LoginAccepted,
     LoginRefused,
     LoginRequest,
-    Send,
+    NoEventReason,
+    PasswordCheckRequest,
+    SendToClient,
     ServerConnection,
-    Wait,
 )
 
 PASSWORD = "hunter2"
@@ -44,7 +44,7 @@ async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> 
             await stream.send_all(data)
             data = b""
         match conn.next_event():
-            case Wait():
+            case NoEventReason():
                 received = await stream.receive_some(65536)
                 if not received:
                     return
@@ -52,9 +52,9 @@ async def serve_one(stream: trio.SocketStream, *, plugin: str, cached: bool) -> 
             case LoginRequest(user=user):
                 known = VERIFIER if user == "repl" else None
                 conn.set_account(auth.Account(user=user, verifier=known, fast_digest=fast))
-            case CheckPassword(password=password):
+            case PasswordCheckRequest(password=password):
                 conn.password_checked(matches=VERIFIER.check_password(password))
-            case Send(data=data):
+            case SendToClient(data=data):
                 pass
             case LoginAccepted():
                 data = conn.accept_login()

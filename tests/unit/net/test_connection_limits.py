@@ -7,18 +7,26 @@ import socket
 import pytest
 import trio
 
-from kingbus.net.connection_limits import ConnectionLimiter, Limits, Slot, address_group, part
+from kingbus.net.connection_limits import (
+    ConnectionLimiter,
+    ConnectionLimits,
+    ConnectionSlot,
+    address_group,
+    close_write_side_and_drain,
+)
 
 
-def enter(limiter: ConnectionLimiter, *hosts: str) -> list[Slot]:
-    found = [limiter.enter(host) for host in hosts]
+def enter(limiter: ConnectionLimiter, *hosts: str) -> list[ConnectionSlot]:
+    found = [limiter.admit_connection(host) for host in hosts]
     assert None not in found
     return [each for each in found if each is not None]
 
 
 async def test_connection_limit_evicts_the_oldest_idle_connection_of_the_busiest_address() -> None:
     """An address with many connections loses its first one; other addresses lose none."""
-    limiter = ConnectionLimiter("x", Limits(total=4, each_address=4, unauthenticated=4))
+    limiter = ConnectionLimiter(
+        "x", ConnectionLimits(total=4, per_client_address=4, unauthenticated=4)
+    )
     other, first, second, third = enter(limiter, "10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.2")
     enter(limiter, "10.0.0.3")
     assert [each.scope.cancel_called for each in (other, first, second, third)] == [0, 1, 0, 0]
@@ -29,29 +37,35 @@ async def test_connection_limit_evicts_the_oldest_idle_connection_of_the_busiest
 
 async def test_connection_limiter_never_evicts_authenticated_or_active_connections() -> None:
     """A port that is full of them refuses new ones."""
-    limiter = ConnectionLimiter("x", Limits(total=2, each_address=2, unauthenticated=2))
+    limiter = ConnectionLimiter(
+        "x", ConnectionLimits(total=2, per_client_address=2, unauthenticated=2)
+    )
     known, answered = enter(limiter, "10.0.0.1", "10.0.0.1")
     known.mark_authenticated()
     known.mark_idle()
     answered.mark_active()
-    assert limiter.enter("10.0.0.2") is None
+    assert limiter.admit_connection("10.0.0.2") is None
     answered.mark_idle()
-    assert limiter.enter("10.0.0.2") is not None
+    assert limiter.admit_connection("10.0.0.2") is not None
     assert not known.scope.cancel_called
 
 
 async def test_per_address_connection_limit_leaves_slots_for_other_addresses() -> None:
     """Beyond its share, it loses an idle connection of its own or is refused."""
-    limiter = ConnectionLimiter("x", Limits(total=4, each_address=2, unauthenticated=4))
+    limiter = ConnectionLimiter(
+        "x", ConnectionLimits(total=4, per_client_address=2, unauthenticated=4)
+    )
     for each in enter(limiter, "10.0.0.1", "10.0.0.1"):
         each.mark_authenticated()
-    assert limiter.enter("::ffff:10.0.0.1") is None
-    assert limiter.enter("10.0.0.2") is not None
+    assert limiter.admit_connection("::ffff:10.0.0.1") is None
+    assert limiter.admit_connection("10.0.0.2") is not None
 
 
 async def test_unauthenticated_connections_have_their_own_limit() -> None:
     """They cannot crowd out clients that log in."""
-    limiter = ConnectionLimiter("x", Limits(total=9, each_address=9, unauthenticated=2))
+    limiter = ConnectionLimiter(
+        "x", ConnectionLimits(total=9, per_client_address=9, unauthenticated=2)
+    )
     slots = enter(limiter, *["10.0.0.1"] * 5)
     assert [each.scope.cancel_called for each in slots] == [1, 1, 1, 0, 0]
     slots[0].mark_authenticated()  # its login finished after it was evicted
@@ -93,7 +107,7 @@ async def test_accept_loop_survives_accept_errors_and_handler_exceptions(
 ) -> None:
     """Neither a lack of files, which is logged once, nor what a connection's task raises."""
 
-    async def talk(stream: trio.SocketStream, slot: Slot) -> None:
+    async def talk(stream: trio.SocketStream, slot: ConnectionSlot) -> None:
         match await stream.receive_some():
             case b"raise":
                 async with trio.open_nursery():
@@ -101,16 +115,18 @@ async def test_accept_loop_survives_accept_errors_and_handler_exceptions(
             case b"stay":
                 slot.mark_authenticated()
         await stream.send_all(b"fine")
-        await part(stream, seconds=10)
+        await close_write_side_and_drain(stream, seconds=10)
 
     async def refuse(stream: trio.SocketStream) -> None:
         await stream.send_all(b"full")
-        await part(stream)
+        await close_write_side_and_drain(stream)
 
     opened = trio.socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     await opened.bind(("127.0.0.1", 0))
     opened.listen()
-    limiter = ConnectionLimiter("x", Limits(total=1, each_address=1, unauthenticated=1))
+    limiter = ConnectionLimiter(
+        "x", ConnectionLimits(total=1, per_client_address=1, unauthenticated=1)
+    )
     with trio.fail_after(20):
         async with trio.open_nursery() as nursery:
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 import trio
 
-from kingbus.net.idle_reads import CONSECUTIVE_READS_MAX, IdleClock, wait_readable
+from kingbus.net.idle_reads import CONSECUTIVE_READS_MAX, IdleReadingClock, wait_readable
 
 
 class Wire:
@@ -38,7 +38,7 @@ def run(scene):
         with trio.fail_after(60):
             return await scene()
 
-    return trio.run(limited, clock=IdleClock(trio.abc.Instrument()))
+    return trio.run(limited, clock=IdleReadingClock(trio.abc.Instrument()))
 
 
 def test_socket_reads_in_the_event_loop_continue_until_the_callback_wakes_the_task(wire):

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.net.open_files import (
     RESERVED_FILES,
-    PortLimits,
+    PortConnectionLimits,
     add_open_files_hint,
     raise_open_files_limit,
 )
@@ -17,19 +17,19 @@ from kingbus.storage.errors import FatalStorageError
 @pytest.mark.parametrize("open_files", [64, 256, 1024, 4096, 65536, 1 << 20])
 def test_connection_limits_leave_enough_file_descriptors_for_the_log(open_files: int) -> None:
     """Whatever clients do: a replica has its connection and the segment that it is sent."""
-    limits = PortLimits.within(open_files)
+    limits = PortConnectionLimits.from_open_files_limit(open_files)
     others = (limits.peers, limits.admin, limits.metrics)
     taken = 2 * limits.all_replicas.total + sum(each.total for each in others)
     assert taken + min(RESERVED_FILES, open_files * 2 // 3) <= open_files
     for each in (limits.replicas, limits.all_replicas, *others):
-        assert 1 <= each.each_address <= each.total
+        assert 1 <= each.per_client_address <= each.total
         assert 1 <= each.unauthenticated <= each.total
 
 
 def test_default_limits_allow_over_a_thousand_replicas_from_one_address() -> None:
     """All at once, after a node has failed, with the limit that most services have."""
-    limits = PortLimits.within(65536).replicas
-    assert limits.each_address > 2000
+    limits = PortConnectionLimits.from_open_files_limit(65536).replicas
+    assert limits.per_client_address > 2000
     assert limits.unauthenticated > 1500
 
 

@@ -10,14 +10,14 @@ from kingbus.membership.member import Member
 from kingbus.node.bootstrap import (
     BootstrapConfig,
     BootstrapResult,
-    Join,
-    Restart,
-    Start,
+    JoinDecision,
+    NewClusterDecision,
+    RestartDecision,
     check_log_not_stale,
-    decide,
+    decide_start_mode,
     is_marked_removed,
     mark_removed,
-    prepare,
+    prepare_node_start,
 )
 from kingbus.node.discovery import ClusterAnswer, ask_cluster, register_discovery_calls
 from kingbus.node.errors import (
@@ -27,7 +27,7 @@ from kingbus.node.errors import (
     StaleDirectoryError,
 )
 from kingbus.raft.types import Entry, HardState
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.errors import WrongIdentityError
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.transport.errors import PeerUnreachableError
@@ -78,13 +78,13 @@ def answer_of(cluster, *, bootstrapped=()):
 
 
 def identity_of(name, cluster=CLUSTER):
-    return Identity(
+    return NodeIdentity(
         name=name, member_id=cluster.named(name).id, cluster_id=cluster.cluster_id, created="x"
     )
 
 
 async def prepared(directory, config=CONFIG, *, ask=None, members=None):
-    return await prepare(
+    return await prepare_node_start(
         config, directory, members=members, runner=run_in_thread, ask=ask or answers()
     )
 
@@ -94,11 +94,15 @@ def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_stat
     own = identity_of("a")
     existing = replace(CONFIG, is_new=False)
 
-    assert isinstance(decide(CONFIG, identity=None, has_log=False), Start)
-    assert isinstance(decide(CONFIG, identity=own, has_log=False), Start)
-    assert decide(existing, identity=None, has_log=False) == Join(via=("http://h:2", "http://h:3"))
+    assert isinstance(decide_start_mode(CONFIG, identity=None, has_log=False), NewClusterDecision)
+    assert isinstance(decide_start_mode(CONFIG, identity=own, has_log=False), NewClusterDecision)
+    assert decide_start_mode(existing, identity=None, has_log=False) == JoinDecision(
+        peer_urls=("http://h:2", "http://h:3")
+    )
     for config in (CONFIG, existing):
-        assert decide(config, identity=own, has_log=True) == Restart(identity=own)
+        assert decide_start_mode(config, identity=own, has_log=True) == RestartDecision(
+            identity=own
+        )
 
 
 @pytest.mark.parametrize(
@@ -145,7 +149,7 @@ def test_startup_fails_if_the_data_directory_contradicts_the_configuration(
 ):
     """Each contradiction between disk and configuration has its error."""
     with pytest.raises(error, match=complaint):
-        decide(config, **how)
+        decide_start_mode(config, **how)
 
 
 async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
@@ -154,7 +158,7 @@ async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
 
     assert found.path == "start"
     assert found.bootstrap == CLUSTER.members
-    assert found.cluster == CLUSTER.emptied()
+    assert found.cluster == CLUSTER.without_members()
     assert directory.identity == found.identity
     assert (found.identity.member_id, found.identity.cluster_id) == (
         CLUSTER.named("a").id,
@@ -266,8 +270,8 @@ async def test_joining_node_takes_member_and_cluster_ids_from_the_newest_peer_re
 
     assert (found.path, found.bootstrap) == ("join", ())
     assert (found.identity.member_id, found.identity.cluster_id) == (77, CLUSTER.cluster_id)
-    assert found.foreseen == GROWN
-    assert found.cluster == GROWN.emptied()
+    assert found.expected_membership == GROWN
+    assert found.cluster == GROWN.without_members()
 
 
 @pytest.mark.parametrize(
@@ -306,13 +310,13 @@ async def test_join_error_lists_every_mismatch_between_config_and_cluster(
 async def test_join_succeeds_if_other_members_changed_in_the_meantime(directory):
     """Others came, went or moved while this node was being added: it joins, but only as itself."""
     others = (("a", ("http://h:1",)), ("b", ("http://h:8",)), ("x", ("http://h:3",)))
-    told = replace(JOINING, initial_cluster=others, lists_all=False)
+    told = replace(JOINING, initial_cluster=others, lists_all_members=False)
     elsewhere = replace(told, peer_url="http://h:9")
     with pytest.raises(BootstrapError, match="peer-url is http://h:9, the cluster has d at"):
         await prepared(directory, elsewhere, ask=answers(h1=answer_of(GROWN)))
     found = await prepared(directory, told, ask=answers(h1=answer_of(GROWN)))
 
-    assert (found.path, found.identity.member_id, found.foreseen) == ("join", 77, GROWN)
+    assert (found.path, found.identity.member_id, found.expected_membership) == ("join", 77, GROWN)
 
 
 async def test_a_join_is_refused_if_no_peer_knows_the_joining_member(directory, autojump_clock):
@@ -355,7 +359,9 @@ async def test_join_retries_a_peer_that_does_not_know_the_new_member_yet(directo
     async def only_first(url):
         return await (ask(url) if url.endswith("1") else one_peer(url))
 
-    found = await prepare(config, directory, members=None, runner=run_here, ask=only_first)
+    found = await prepare_node_start(
+        config, directory, members=None, runner=run_here, ask=only_first
+    )
     assert found.identity.member_id == 77
 
 
@@ -390,7 +396,7 @@ async def test_node_restarted_before_applying_any_entry_starts_with_only_the_clu
     found = await prepared(directory)
 
     assert found.cluster == Cluster(cluster_id=CLUSTER.cluster_id)
-    assert found.foreseen is None
+    assert found.expected_membership is None
 
 
 async def test_joiner_restarted_before_applying_entries_remembers_the_cluster_members(directory):
@@ -398,12 +404,12 @@ async def test_joiner_restarted_before_applying_entries_remembers_the_cluster_me
     joined = await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
     found = await prepared(directory, JOINING)
-    assert (found.path, found.foreseen) == ("restart", GROWN)
-    assert found.foreseen == joined.foreseen
+    assert (found.path, found.expected_membership) == ("restart", GROWN)
+    assert found.expected_membership == joined.expected_membership
     assert found.cluster == Cluster(cluster_id=CLUSTER.cluster_id)
 
     found = await prepared(directory, JOINING, members=GROWN.to_record())
-    assert found.foreseen is None, "what is applied counts"
+    assert found.expected_membership is None, "what is applied counts"
 
 
 async def test_joining_node_restarted_while_catching_up_keeps_the_newer_member_list(directory):
@@ -411,7 +417,7 @@ async def test_joining_node_restarted_while_catching_up_keeps_the_newer_member_l
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
     found = await prepared(directory, JOINING, members=CLUSTER.to_record())
-    assert (found.cluster, found.foreseen) == (CLUSTER, GROWN)
+    assert (found.cluster, found.expected_membership) == (CLUSTER, GROWN)
 
 
 async def test_joiner_restarted_with_an_empty_log_joins_again_under_the_same_id(directory):
@@ -421,7 +427,7 @@ async def test_joiner_restarted_with_an_empty_log_joins_again_under_the_same_id(
         name="d", peer_url="http://h:4", initial_cluster=(("d", ("http://h:4",)),)
     )
     found = await prepared(directory, alone, ask=answers(h2=answer_of(GROWN)))
-    assert (found.path, found.identity.member_id, found.foreseen) == ("join", 77, GROWN)
+    assert (found.path, found.identity.member_id, found.expected_membership) == ("join", 77, GROWN)
     took_part = answer_of(GROWN, bootstrapped={77})
     with pytest.raises(BootstrapError, match="taken part in the cluster before"):
         await prepared(directory, alone, ask=answers(h2=took_part))
@@ -433,7 +439,7 @@ async def test_joining_node_starts_even_if_its_saved_member_list_is_corrupt(dire
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     write_something(directory)
     (directory.path / "joined.members").write_bytes(kept)
-    assert (await prepared(directory, JOINING)).foreseen is None
+    assert (await prepared(directory, JOINING)).expected_membership is None
 
 
 async def test_restart_with_a_changed_peer_url_requires_a_prior_member_update(directory):

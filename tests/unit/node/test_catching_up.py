@@ -12,7 +12,7 @@ from kingbus.membership.member import Member
 from kingbus.node.errors import NotCaughtUpError
 from kingbus.node.lag import FAR_BEHIND_ENTRIES
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.storage.layout import LOGINS_FROM_INDEX_FILE
+from kingbus.storage.layout import LOGIN_BARRIER_INDEX_FILE
 from tests.support.node.single_driver import TERM, Bench
 
 LAST = 2 * FAR_BEHIND_ENTRIES
@@ -131,4 +131,4 @@ async def test_logins_are_refused_while_the_member_is_far_behind_even_after_a_re
     restarted.append(*LOG[1:], commit=LAST)
     assert await logins.wait()
     await trio.sleep(1)
-    assert not (tmp_path / LOGINS_FROM_INDEX_FILE).exists()
+    assert not (tmp_path / LOGIN_BARRIER_INDEX_FILE).exists()

@@ -58,7 +58,7 @@ def test_member_change_round_trips_through_conf_change_encoding(change):
 
 def test_legacy_v1_conf_change_is_decoded():
     """Bootstrap entries are of the older form."""
-    change = ConfChange(ConfChangeType.ADD_NODE, 3, NEW.to_context().SerializeToString())
+    change = ConfChange(ConfChangeType.ADD_NODE, 3, NEW.to_protobuf().SerializeToString())
 
     assert to_member_change(change, CLUSTER) == MemberChange(kind=ChangeKind.ADD, member=NEW)
 
@@ -81,25 +81,25 @@ def single(kind, number, context=b""):
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 3),
             ),
-            context=NEW.to_context().SerializeToString(),
+            context=NEW.to_protobuf().SerializeToString(),
         ),
         ConfChangeV2(
             changes=(
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 3),
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 3),
             ),
-            context=NEW.to_context().SerializeToString(),
+            context=NEW.to_protobuf().SerializeToString(),
         ),
         ConfChangeV2(
             changes=(
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 2),
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),
             ),
-            context=LEARNER.to_context().SerializeToString(),
+            context=LEARNER.to_protobuf().SerializeToString(),
         ),
         single(ConfChangeType.ADD_NODE, 3, b"\xff\xff"),
-        single(ConfChangeType.ADD_NODE, 4, NEW.to_context().SerializeToString()),
-        single(ConfChangeType.ADD_LEARNER_NODE, 3, NEW.to_context().SerializeToString()),
+        single(ConfChangeType.ADD_NODE, 4, NEW.to_protobuf().SerializeToString()),
+        single(ConfChangeType.ADD_LEARNER_NODE, 3, NEW.to_protobuf().SerializeToString()),
     ],
 )
 def test_unsupported_or_malformed_conf_change_raises_membership_error(change):
@@ -168,7 +168,9 @@ async def test_a_proposal_is_lost_if_its_index_is_committed_in_another_term():
     other = proposals.add(index=6, term=2, data_bytes=10)
     refused = proposals.add(index=7, term=2, data_bytes=0)
     assert proposals.bytes == 20
-    proposals.settle([Entry(2, 5), Entry(3, 6), Entry(2, 7)], errors={7: MembershipError("no")})
+    proposals.complete_applied_entries(
+        [Entry(2, 5), Entry(3, 6), Entry(2, 7)], errors={7: MembershipError("no")}
+    )
 
     await mine.applied()
     with pytest.raises(ProposalLostError) as caught:
@@ -184,7 +186,7 @@ async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     proposals = Proposals()
     done = proposals.add(index=1, term=1, data_bytes=1)
     lost = proposals.add(index=2, term=1, data_bytes=1)
-    proposals.settle([Entry(1, 1)], errors={})
+    proposals.complete_applied_entries([Entry(1, 1)], errors={})
     outcomes = []
 
     async def wait():

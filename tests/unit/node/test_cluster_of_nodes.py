@@ -24,7 +24,7 @@ from kingbus.node.errors import (
     RestartError,
     TransferError,
 )
-from kingbus.node.fitness import Fitness
+from kingbus.node.fitness import VoterHealth
 from kingbus.node.peers import PEER_LAG_BYTES_MAX
 from kingbus.node.raft_driver import NodeSettings, Removed
 from kingbus.raft.errors import ProposalDroppedError
@@ -170,7 +170,7 @@ async def test_followers_commit_while_the_leaders_disk_write_hangs():
     """While the leader's write hangs, heartbeats flow and followers commit without its disk."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
-        nobody_else = {cluster.ids[name]: Fitness(is_full=True) for name in "bc"}
+        nobody_else = {cluster.ids[name]: VoterHealth(is_disk_full=True) for name in "bc"}
         leader.node.handover.duties = FullDisks(nobody_else)
         status = leader.node.status()
         release = threading.Event()
@@ -200,11 +200,11 @@ async def test_leader_with_a_stalled_disk_transfers_leadership():
             await stalled.node.propose(b"one")
             leader = await cluster.wait_leader(other_than="a")
             await propose(leader, b"two")
-            assert stalled.node.writing_seconds > 0
+            assert stalled.node.running_write_seconds > 0
         finally:
             release.set()
         await cluster.wait_equal("a", "b", "c")
-        await cluster.until(lambda: not stalled.node.writing_seconds)
+        await cluster.until(lambda: not stalled.node.running_write_seconds)
 
         assert stalled.machine.data == [b"one", b"two"]
 
@@ -260,7 +260,7 @@ async def test_proposals_block_while_too_many_entries_are_uncommitted():
         try:
             await leader.node.propose(b"x" * 600)
             with pytest.raises(ProposalDroppedError):
-                leader.node.propose_now(b"z" * 600)
+                leader.node.propose_without_waiting(b"z" * 600)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(second)
                 await cluster.ticks("a", 0.5)
@@ -384,7 +384,7 @@ async def test_a_voter_is_replaced_by_a_new_member():
         await cluster.members["c"].stop()
         cluster.reserve("d")
         member = await leader.node.membership.replace(cluster.ids["c"], "d", [cluster.url("d")])
-        assert not member.entering
+        assert not member.is_incoming_voter
         assert not leader.node.cluster.is_joint
         assert {each.name for each in leader.node.cluster} == {"a", "b", "d"}
         await propose(leader, b"meanwhile")  # decided by a and b, although d does not run yet
@@ -606,7 +606,7 @@ async def test_a_membership_change_is_validated_after_the_previous_change_is_app
                 nursery.start_soon(node.membership.remove, cluster.ids["c"])
                 await eventually(lambda: node._change_index > node.applied)
                 nursery.start_soon(node.membership.remove, cluster.ids["b"])
-                await node.next_round()
+                await node.wait_for_next_iteration()
                 release.set()
         finally:
             release.set()
@@ -677,7 +677,7 @@ async def test_failed_leadership_transfer_delays_proposals_but_loses_none():
             nursery.start_soon(hand_over)
             await eventually(lambda: leader.node._raw.lead_transferee)
             with pytest.raises(ProposalDroppedError):
-                leader.node.propose_now(b"refused")
+                leader.node.propose_without_waiting(b"refused")
             await propose(leader, b"behind")
             await failed.wait()
 
@@ -726,7 +726,7 @@ async def test_stopped_member_is_reported_as_down():
         node, gone = (await cluster.elect("a")).node, cluster.ids["c"]
         await eventually(lambda: node.peers.can_judge_liveness and len(node.peers.active()) == 3)
         await cluster.members["c"].stop()
-        await eventually(lambda: node.peers.has_ended(gone))
+        await eventually(lambda: node.peers.is_process_down(gone))
         node.peers.heard(gone, trio.current_time())
         assert gone not in node.status().up
         with pytest.raises(UnhealthyClusterError, match="2 of the 2 voters after it"):
@@ -803,11 +803,11 @@ class FullDisks:
     def __init__(self, said, *, is_noticed=True):
         self._said, self._is_noticed = said, is_noticed
 
-    def troubles(self):
+    def suspected_problems(self):
         return {"space"} if self._is_noticed else set()
 
-    async def survey(self, _voters):
-        return Fitness(is_full=True), self._said
+    async def query_voter_health(self, _voters):
+        return VoterHealth(is_disk_full=True), self._said
 
 
 @pytest.mark.parametrize("is_asked", [False, True])
@@ -816,7 +816,7 @@ async def test_leadership_transfer_skips_an_unhealthy_member(avoided, is_asked):
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node
         await eventually(lambda: len(node.peers.active()) == 3)
-        said = {cluster.ids[name]: Fitness(is_full=name == avoided) for name in "bc"}
+        said = {cluster.ids[name]: VoterHealth(is_disk_full=name == avoided) for name in "bc"}
         node.handover.duties = FullDisks(said, is_noticed=not is_asked)
         if is_asked:
             await node.handover.transfer()

@@ -5,22 +5,32 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from kingbus.node.fitness import Access, Fitness, find_fitter_voters, successor_sort_key
+from kingbus.node.fitness import (
+    SourceAccessLevel,
+    VoterHealth,
+    find_fitter_voters,
+    successor_sort_key,
+)
 
-NONE, GREETING, LOGIN, SESSION = Access
+NONE, GREETING, LOGIN, SESSION = SourceAccessLevel
 
 
 def voter(shop=SESSION, logs=LOGIN, *, is_full=False, **disk):
     """With two channels, of which `shop` has semi-sync."""
     access = {"shop": shop, "logs": logs}
-    return Fitness(is_full=is_full, access=access, semi_sync=frozenset({"shop"}), **disk)
+    return VoterHealth(
+        is_disk_full=is_full,
+        source_access_by_channel=access,
+        semi_sync_channels=frozenset({"shop"}),
+        **disk,
+    )
 
 
 @pytest.mark.parametrize(
     ("leader", "other", "why"),
     [
         (voter(is_full=True), voter(logs=NONE), "full"),
-        (voter(is_full=True), Fitness(), "full"),
+        (voter(is_full=True), VoterHealth(), "full"),
         (voter(delay=2, logs=NONE), voter(logs=NONE), "stalls"),
         (voter(delay=0.2), voter(), "slower"),
         (voter(is_damaged=True), voter(), "damaged"),
@@ -40,7 +50,7 @@ def test_healthier_voter_is_chosen_for_leadership_transfer_with_a_reason(leader,
         (voter(is_damaged=True), voter(is_damaged=True)),
         (voter(is_damaged=True), voter(NONE)),
         (voter(GREETING), voter(LOGIN)),
-        (voter(NONE), Fitness()),
+        (voter(NONE), VoterHealth()),
         (voter(NONE), voter(is_full=True)),
         (voter(NONE), voter(waiting=1)),
         (voter(delay=0.2), voter(logs=NONE)),
@@ -53,7 +63,7 @@ def test_leader_keeps_leadership_if_no_other_voter_is_healthier(leader, other):
 
 
 def test_health_based_leadership_transfers_never_form_a_cycle():
-    kinds = itertools.product(Access, [NONE, LOGIN], [False, True], [0, 0.2, 0.4, 1, 20])
+    kinds = itertools.product(SourceAccessLevel, [NONE, LOGIN], [False, True], [0, 0.2, 0.4, 1, 20])
     voters = {
         number: voter(shop, logs, is_full=is_full, delay=delay, waiting=delay)
         for number, (shop, logs, is_full, delay) in enumerate(kinds)

@@ -6,12 +6,12 @@ import pytest
 
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.membership.member import Member
-from kingbus.node.bootstrap import BootstrapConfig, prepare
-from kingbus.node.changes import taken, to_conf_change
+from kingbus.node.bootstrap import BootstrapConfig, prepare_node_start
+from kingbus.node.changes import apply_conf_change_entry, to_conf_change
 from kingbus.node.errors import RestartError
-from kingbus.node.force_new_cluster import plan
+from kingbus.node.force_new_cluster import plan_single_voter_entries
 from kingbus.pb import peer_pb2
-from kingbus.storage.directory import DataDirectory, Identity
+from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.errors import WrongIdentityError
 from kingbus.storage.state_store import StateStore
 from kingbus.transport.codec import PROTOCOL
@@ -23,7 +23,7 @@ from tests.support.storage.simulated_disk import PowerLostError
 def assert_recovered(machine, *, kept=6):
     identity, hard_state, terms, cluster = machine.found()
     assert identity.cluster_id == cluster.cluster_id == NEW_ID
-    assert identity.origin_id == identity.served_id == CLUSTER.cluster_id
+    assert identity.origin_id == identity.original_cluster_id == CLUSTER.cluster_id
     assert identity.member_id == OWN.id
     assert cluster.voters == (OWN.id,)
     assert len(cluster) == 1
@@ -54,7 +54,9 @@ async def restart(machine):
         members = database.members()
         database.close()
         config = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=LISTED)
-        prepared = await prepare(config, directory, members=members, runner=runner, ask=ask)
+        prepared = await prepare_node_start(
+            config, directory, members=members, runner=runner, ask=ask
+        )
     assert disk.locked == set()
     return prepared
 
@@ -91,7 +93,7 @@ async def test_former_members_are_rejected_as_a_different_cluster_after_forced_r
 
     assert judge(hello, member_id=OWN.id, cluster=cluster).code == Refusal.CLUSTER
     with pytest.raises(WrongIdentityError):
-        machine.log(Identity(name="a", member_id=OWN.id, cluster_id=NEW_ID))
+        machine.log(NodeIdentity(name="a", member_id=OWN.id, cluster_id=NEW_ID))
 
 
 @pytest.mark.parametrize("step", ["identity", "log", "database"])
@@ -147,11 +149,11 @@ def test_forced_recovery_promotes_a_surviving_learner_to_voter(tmp_path):
     others = [m if m.id != OWN.id else replace(m, learner=True) for m in CLUSTER]
     survivor = replace(machine.examine(), cluster=replace(CLUSTER, index=3, members=tuple(others)))
 
-    entries = plan(survivor)
+    entries = plan_single_voter_entries(survivor)
 
     cluster = survivor.cluster
     for entry in entries:
-        _, cluster, refusal = taken(entry, cluster)
+        _, cluster, refusal = apply_conf_change_entry(entry, cluster)
         assert refusal is None
     assert cluster.voters == (OWN.id,)
     assert len(cluster) == 1
@@ -200,4 +202,4 @@ def test_a_second_recovery_gets_a_new_cluster_id_and_remembers_the_former_ids(tm
     identity, *_ = machine.found()
     assert identity.cluster_id == 0x123
     assert identity.former_ids == (CLUSTER.cluster_id, NEW_ID)
-    assert identity.served_id == CLUSTER.cluster_id
+    assert identity.original_cluster_id == CLUSTER.cluster_id

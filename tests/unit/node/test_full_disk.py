@@ -8,7 +8,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from kingbus.node.append_task import AppendTask
 from kingbus.raft.types import APPEND_THREAD, Entry, HardState, Message, MessageType
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 
 
 class Log:
@@ -21,7 +21,7 @@ class Log:
     def write(self, write):
         self.tried += 1
         if self.full:
-            raise NoRoomError("the disk of /log is full")
+            raise DiskFullError("the disk of /log is full")
         self.written.append(write)
 
     def publish(self, write):
@@ -104,7 +104,7 @@ async def test_full_disk_is_fatal_without_a_handler_that_waits_for_free_space(au
     append = task(Log(), None, [])
     append.put(append_message(1))
 
-    with pytest.raises(NoRoomError):
+    with pytest.raises(DiskFullError):
         await append.run()
 
 

@@ -23,7 +23,7 @@ from kingbus.node.errors import (
     RestartError,
 )
 from kingbus.node.status import NodeSettings
-from kingbus.node.writes import gather
+from kingbus.node.writes import combine_queued_writes
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.raft.errors import ProposalDroppedError, SnapshotTemporarilyUnavailableError
 from kingbus.raft.raw_node import RawNode
@@ -39,7 +39,7 @@ from kingbus.raft.types import (
     Snapshot,
 )
 from kingbus.replicas.server.served_properties import ClusterIdentity
-from kingbus.source.receiver import Receiver
+from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
@@ -222,7 +222,7 @@ def test_rule_04_a_snapshot_and_the_following_entries_are_stored_in_one_write(tm
     )
     store = stored(tmp_path)
     write(store, entries=[Entry(1, 1), Entry(1, 2)], hard_state=HardState(1, 0, 2))
-    gathered = gather(deque([message]), HardState(1, 0, 2))
+    gathered = combine_queued_writes(deque([message]), HardState(1, 0, 2))
     write(
         store,
         snapshot=gathered.snapshot,
@@ -363,9 +363,9 @@ async def test_rule_08_entries_are_applied_in_order(autojump_clock):
     node = bench.node
     for commit in (2, 3, 4):
         bench.hear(MessageType.HEARTBEAT, commit=commit)
-        node._take_inputs()
+        node._process_incoming_messages()
         while node._raw.has_ready():
-            node._handle(node._raw.ready())
+            node._dispatch_raft_output(node._raw.ready())
     assert len(node._applying._queue) == 3
 
     async with trio.open_nursery() as nursery:
@@ -485,9 +485,9 @@ async def test_rule_10_proposals_over_the_uncommitted_size_limit_are_refused(
     bench = Bench(uncommitted_bytes_max=1000)
     await lead(bench, nursery)
     for _ in range(10):
-        bench.node.propose_now(b"x" * 100)
+        bench.node.propose_without_waiting(b"x" * 100)
     with pytest.raises(ProposalDroppedError):
-        bench.node.propose_now(b"x")
+        bench.node.propose_without_waiting(b"x")
     assert bench.node.status().uncommitted_bytes == 1000
     with trio.move_on_after(1) as waiting:
         await bench.node.propose(b"x")
@@ -504,7 +504,7 @@ async def test_rule_10_in_flight_appends_to_a_follower_are_bounded(nursery, auto
     bench = Bench(message_bytes_max=100, inflight_bytes_max=500)
     await lead(bench, nursery)
     for _ in range(50):
-        bench.node.propose_now(b"x" * 100)
+        bench.node.propose_without_waiting(b"x" * 100)
         await wait_all_tasks_blocked()
 
     under_way = Counter()
@@ -527,15 +527,15 @@ def test_rule_11_duplicate_binlog_batch_does_not_change_the_relay_state():
     file.transaction(1)
     meta, packets = Cutter(session=1, epoch=state.epoch).cut(file, packets_of(file.events))
     command = batch_command(meta)
-    assert state.apply(2, command, packet_bytes=len(packets)).accepted
+    assert state.apply(2, command, packet_bytes=len(packets)).is_accepted
     before = state.to_record()
     again = state.apply(3, command, packet_bytes=len(packets))
-    assert not again.accepted
+    assert not again.is_accepted
     after = state.to_record()
     after.index = before.index
 
     assert after == before
-    assert not state.apply(2, command, packet_bytes=len(packets)).accepted
+    assert not state.apply(2, command, packet_bytes=len(packets)).is_accepted
 
 
 async def test_rule_11_follower_does_not_forward_proposals_to_the_leader(nursery, autojump_clock):
@@ -549,7 +549,7 @@ async def test_rule_11_follower_does_not_forward_proposals_to_the_leader(nursery
     bench.node.receive([forwarded])
     await wait_all_tasks_blocked()
     with pytest.raises(NotLeaderError):
-        bench.node.propose_now(b"x")
+        bench.node.propose_without_waiting(b"x")
 
     assert MessageType.PROP not in bench.transport.kinds()
 
@@ -591,7 +591,7 @@ async def test_rule_12_leadership_ends_before_lost_proposals_are_reported(nurser
         found.append(bench.node.leadership.is_ready)
 
     for _ in range(3):
-        nursery.start_soon(wait, bench.node.propose_now(b"x"))
+        nursery.start_soon(wait, bench.node.propose_without_waiting(b"x"))
     await wait_all_tasks_blocked()
     bench.hear(MessageType.HEARTBEAT, term=TERM + 1)
     await wait_all_tasks_blocked()
@@ -623,7 +623,7 @@ async def test_rule_12_only_the_leader_pulls_binlogs_from_the_source(nursery):
     More: test_receiver.py::test_a_new_leader_resumes_by_itself.
     """
     node = SoloNode()
-    receiver = Receiver(
+    receiver = BinlogReceiver(
         node=node,
         relay=node.relay,
         identity=ClusterIdentity(1234, lambda: node.state),
@@ -669,7 +669,7 @@ def test_rule_13_hard_state_and_entries_share_a_sync(tmp_path):
         Message(MessageType.STORAGE_APPEND, term=2, vote=3, commit=1),
         Message(MessageType.STORAGE_APPEND, entries=[Entry(2, 2, data=b"b")]),
     ]
-    gathered = gather(deque(messages), HardState())
+    gathered = combine_queued_writes(deque(messages), HardState())
     files.syncs = 0
     write(store, entries=gathered.entries, hard_state=gathered.hard_state)
     assert files.syncs == 1

@@ -7,7 +7,7 @@ import trio
 
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.node.invitation import InvitationListener
-from kingbus.security.authority import MEMBER_ROLE, Identity
+from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.connection import dial, open_listener
 from kingbus.transport.errors import TransportError
@@ -34,7 +34,7 @@ async def test_connection_from_a_member_of_an_existing_cluster_is_detected_befor
     hello = stranger_hello()
     hello.cluster_id, hello.sender, hello.receiver = 7, 2, 1
     security = PeerTls(
-        Identity(cluster_id=7, member_id=2, role=MEMBER_ROLE),
+        MemberCertificateIdentity(cluster_id=7, member_id=2, role=MEMBER_ROLE),
         secret=lambda: KEY if kind == "certified" else None,
         is_required=lambda: kind == "certified",
         is_plain=kind == "plain",
@@ -42,7 +42,7 @@ async def test_connection_from_a_member_of_an_existing_cluster_is_detected_befor
     for _ in range(2):
         with pytest.raises(TransportError):
             await call_url(url, "health", timeout_seconds=20, hello=hello, dial=security.dial)
-    await eventually(lambda: visitors.was_dialled_by_member)
+    await eventually(lambda: visitors.was_contacted_by_member)
     assert visitors.invitation is None
 
 
@@ -56,4 +56,4 @@ async def test_port_probes_and_http_clients_are_not_mistaken_for_members(port):
                 await stream.receive_some()
         reply = await call_url(url, "cluster", timeout_seconds=20, dial=PeerTls(None).dial)
         assert reply.status == 404
-    assert not visitors.was_dialled_by_member
+    assert not visitors.was_contacted_by_member

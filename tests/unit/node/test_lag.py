@@ -2,16 +2,16 @@
 
 import pytest
 
-from kingbus.node.lag import BEHIND_LAG_SECONDS, LEADER_SILENCE_SECONDS_MAX, Lag, LagEstimate
+from kingbus.node.lag import BEHIND_LAG_SECONDS, LEADER_SILENCE_SECONDS_MAX, LagEstimate, MemberLag
 
 
 def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
     """The evidence after waiting so long for each commit index, and the time then."""
     evidence, now = LagEstimate(), 100.0
     for seconds in waits:
-        evidence.told(now + 1)
+        evidence.record_commit_index_reported(now + 1)
         now += 1 + seconds
-        evidence.reached(now, is_learner=is_learner)
+        evidence.record_commit_index_applied(now, is_learner=is_learner)
     return evidence, now
 
 
@@ -32,7 +32,7 @@ def test_lag_threshold_for_becoming_caught_up_is_stricter_than_for_staying_caugh
     waits: tuple[float, ...], *, has_caught_up: bool
 ) -> None:
     evidence, now = after(*waits)
-    assert evidence.lag(now) == Lag(has_caught_up=has_caught_up)
+    assert evidence.lag(now) == MemberLag(has_caught_up=has_caught_up)
 
 
 def test_a_learner_with_high_latency_counts_as_caught_up() -> None:
@@ -42,16 +42,16 @@ def test_a_learner_with_high_latency_counts_as_caught_up() -> None:
 
 def test_a_members_lag_grows_while_its_reply_is_outstanding() -> None:
     evidence, now = after(0)
-    evidence.told(now)
-    assert evidence.lag(now + 2) == Lag(seconds=2)
+    evidence.record_commit_index_reported(now)
+    assert evidence.lag(now + 2) == MemberLag(seconds=2)
     late = evidence.lag(now + BEHIND_LAG_SECONDS + 1)
-    assert late.is_long
+    assert late.is_known_to_be_behind
     assert not late.has_caught_up
 
 
 def test_member_counts_as_lagging_after_losing_contact_until_it_catches_up_again() -> None:
     evidence, now = after(0)
     now += LEADER_SILENCE_SECONDS_MAX + 1
-    assert evidence.lag(now) == Lag(has_caught_up=False)
-    evidence.told(now)
+    assert evidence.lag(now) == MemberLag(has_caught_up=False)
+    evidence.record_commit_index_reported(now)
     assert not evidence.lag(now).has_caught_up

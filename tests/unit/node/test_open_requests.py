@@ -130,6 +130,6 @@ async def test_timeout_now_is_not_sent_to_a_transfer_target_that_lacks_entries(
     bench = await transferring(nursery)
     await wait_all_tasks_blocked()
     bench.node.begin_transfer(1)
-    bench.node.propose_now(b"new")
+    bench.node.propose_without_waiting(b"new")
     bench.node.begin_transfer(2)
     assert await receivers(bench, MessageType.TIMEOUT_NOW, ticks=3) == []

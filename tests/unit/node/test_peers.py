@@ -36,7 +36,7 @@ async def test_raft_reply_from_a_node_with_an_empty_log_does_not_mark_it_as_boot
 
     assert newcomer.disk.hard_state.is_empty
     assert peer.peers.was_heard(NEWCOMER)
-    assert not peer.peers.took_part(NEWCOMER)
+    assert not peer.peers.is_known_to_have_log(NEWCOMER)
 
 
 async def test_read_index_request_from_a_node_with_an_empty_log_does_not_mark_it_bootstrapped(
@@ -49,7 +49,7 @@ async def test_read_index_request_from_a_node_with_an_empty_log_does_not_mark_it
     await newcomer.transport.wait_for(MessageType.READ_INDEX)
     await pass_on(newcomer, peer)
 
-    assert not peer.peers.took_part(NEWCOMER)
+    assert not peer.peers.is_known_to_have_log(NEWCOMER)
 
 
 @pytest.mark.parametrize(
@@ -63,9 +63,9 @@ async def test_node_is_marked_as_bootstrapped_once_its_raft_hard_state_is_writte
     newcomer, peer = await newcomer_and_peer(nursery)
     newcomer.hear(MessageType[kind], **fields)
     await pass_on(newcomer, peer)
-    assert not peer.peers.took_part(NEWCOMER)
+    assert not peer.peers.is_known_to_have_log(NEWCOMER)
 
     newcomer.runner.opened.set()
     await pass_on(newcomer, peer)
     assert not newcomer.disk.hard_state.is_empty
-    assert peer.peers.took_part(NEWCOMER)
+    assert peer.peers.is_known_to_have_log(NEWCOMER)

@@ -309,7 +309,7 @@ async def test_state_machine_finishes_deferred_steps_before_the_next_entries_are
         done.append("postponed")
         bench.machine.has_postponed = done[-2:] != ["postponed"] * 2
 
-    bench.machine.apply, bench.machine.do_postponed = postponing, do_postponed
+    bench.machine.apply, bench.machine.run_one_postponed_task = postponing, do_postponed
     nursery.start_soon(bench.node.run)
     bench.append(*(Entry(1, index, data=b"x" * 100) for index in (1, 2)), commit=2)
     await wait_all_tasks_blocked()
@@ -348,7 +348,7 @@ async def test_entry_larger_than_the_transport_frame_limit_is_refused(nursery, a
     """Nothing enters the log that could never be sent to a peer."""
     bench = Bench()
     with pytest.raises(EntryTooLargeError):
-        bench.node.propose_now(b"x" * (ENTRY_BYTES_MAX + 1))
+        bench.node.propose_without_waiting(b"x" * (ENTRY_BYTES_MAX + 1))
 
 
 async def test_incoming_raft_message_queue_is_bounded(nursery, autojump_clock):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.node.fitness import HUNG_WRITE_SECONDS, Fitness, find_fitter_voters
+from kingbus.node.fitness import HUNG_WRITE_SECONDS, VoterHealth, find_fitter_voters
 from kingbus.node.slow_disk import WriteDelay
 
 ELECTION = 10
@@ -22,10 +22,10 @@ def handovers(*, own, others, every=1, ticks=300):
         leader.tick(appended=index(tick), written=index(tick - own))
         follower.tick(appended=index(tick), written=index(tick - others))
         delay = leader.waiting if leader.waiting >= HUNG_WRITE_SECONDS * ELECTION else leader.usual
-        other = Fitness(
+        other = VoterHealth(
             delay=follower.worst_case_delay / ELECTION, waiting=follower.waiting / ELECTION
         )
-        return find_fitter_voters(Fitness(delay=delay / ELECTION), {2: other})
+        return find_fitter_voters(VoterHealth(delay=delay / ELECTION), {2: other})
 
     return [tick for tick in range(ticks) if gives_way(tick)]
 

@@ -64,12 +64,12 @@ class Host:
 
     # Its snapshots
 
-    def make(self):
+    def make_snapshot(self):
         if self.first_index == 1:
             raise SnapshotTemporarilyUnavailableError
         return self.first_index - 1, b"state"
 
-    def check(self, snapshot):
+    def check_snapshot(self, snapshot):
         if unpack_snapshot(snapshot)[1] != b"state":
             raise UnreadableSnapshotError("not a state")
 

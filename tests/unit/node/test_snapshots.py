@@ -9,7 +9,7 @@ import trio
 from kingbus.node import sent_snapshots
 from kingbus.node.errors import MembershipBusyError
 from kingbus.raft.types import MessageType
-from kingbus.storage.errors import NoRoomError
+from kingbus.storage.errors import DiskFullError
 from tests.support.memory_node import eventually, loopback_cluster
 from tests.support.relay_logs import gtids
 from tests.support.relay_node import Replica, by_position
@@ -162,7 +162,7 @@ async def test_log_truncation_works_on_a_full_disk(open_stores):
     """The cut frees space; without room the start of the log is not stored this time."""
 
     def full(_start):
-        raise NoRoomError("the disk is full")
+        raise DiskFullError("the disk is full")
 
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         feed = Feed((await cluster.elect("a")).node)
@@ -227,8 +227,8 @@ async def test_member_that_caught_up_from_a_snapshot_can_restart(open_stores):
         await same(cluster, "b", "c")
         assert back.stores.passed == []
 
-        mine = cluster.members["a"].stores.snapshots.make()
-        assert back.stores.snapshots.make() == mine
+        mine = cluster.members["a"].stores.snapshots.make_snapshot()
+        assert back.stores.snapshots.make_snapshot() == mine
 
 
 async def test_new_member_can_join_after_the_log_was_purged(open_stores):
@@ -373,5 +373,5 @@ async def test_snapshot_in_an_unknown_format_is_not_installed(open_stores):
         assert not back.ended.is_set()
         assert back.stores.passed == []
         leader.log.set_snapshot_source(make)
-        leader.node._sent_snapshots.lost(back.node.member_id)
+        leader.node._sent_snapshots.mark_snapshot_lost(back.node.member_id)
         await same(cluster, "c")

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from kingbus.node.steady import HELD_APPENDS_MAX, NO_READERS_MARK, STEADY_ENTRY_BYTES_MAX
+from kingbus.node.steady import HELD_APPENDS_MAX, NO_REPLICAS_ACK_FLAG, STEADY_ENTRY_BYTES_MAX
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.storage.errors import FatalStorageError, NoRoomError
-from kingbus.threads import CONSECUTIVE_SLOW_WRITES_MAX, WriterThread
+from kingbus.storage.errors import DiskFullError, FatalStorageError
+from kingbus.threads import CONSECUTIVE_SLOW_LOG_WRITES_MAX, WriterThread
 from kingbus.transport.codec import encode_message
 from tests.support.node.single_driver import TERM, Bench
 
@@ -150,7 +150,7 @@ async def test_log_write_is_retried_after_a_disk_full_error(nursery, mock_clock)
     """By the append task, which can wait for space."""
     writer = Writer()
     bench = await follower(nursery, writer)
-    writer.error = NoRoomError("full")
+    writer.error = DiskFullError("full")
     bench.append(FIRST)
     assert acknowledged(bench) == []
     await wait_all_tasks_blocked()
@@ -204,9 +204,11 @@ async def test_commit_notifies_the_proposer_then_followers_then_local_readers(nu
     """A member without readers learns the commit index with the next message."""
     bench = await leader(nursery, Writer())
     seen = []
-    bench.node.propose_steady(b"x", lambda _: seen.append((appends(bench), bench.machine.served)))
+    bench.node.propose_on_fast_path(
+        b"x", lambda _: seen.append((appends(bench), bench.machine.served))
+    )
     assert (appends(bench), bench.disk.entries[-1].data) == ([(2, 1, 1), (3, 1, 1)], b"x")
-    answer(bench, 2, 2, context=NO_READERS_MARK)
+    answer(bench, 2, 2, context=NO_REPLICAS_ACK_FLAG)
     assert (seen, appends(bench), bench.machine.served) == ([([], 0)], [(3, 0, 2)], 2)
     mock_clock.jump(0.1)
     await wait_all_tasks_blocked()
@@ -222,7 +224,7 @@ async def test_follower_append_ack_tells_the_leader_whether_replicas_are_attache
     bench.append(FIRST)
     bench.machine.is_read = True
     bench.append(SECOND)
-    assert [each.context for each in bench.transport.sent] == [NO_READERS_MARK, b""]
+    assert [each.context for each in bench.transport.sent] == [NO_REPLICAS_ACK_FLAG, b""]
 
 
 async def test_fast_path_stays_in_use_while_one_member_is_down(nursery, mock_clock):
@@ -232,7 +234,7 @@ async def test_fast_path_stays_in_use_while_one_member_is_down(nursery, mock_clo
     settled = []
     for index in (2, 3, 4):
         await wait_all_tasks_blocked()
-        assert bench.node.propose_steady(b"x", settled.append)
+        assert bench.node.propose_on_fast_path(b"x", settled.append)
         await wait_all_tasks_blocked()
         answer(bench, 2, index)
         assert settled[-1].index == index
@@ -246,7 +248,7 @@ async def test_leader_with_a_stalled_write_commits_only_after_both_followers_ack
     writer = Writer()
     bench = await leader(nursery, writer)
     writer.stalls = writer.is_held = True
-    proposal = bench.node.propose_steady(b"x", lambda _: None)
+    proposal = bench.node.propose_on_fast_path(b"x", lambda _: None)
     for member, committed in ((2, 1), (3, 2)):
         answer(bench, member, 2)
         await wait_all_tasks_blocked()
@@ -282,7 +284,7 @@ async def test_leader_with_slow_disk_writes_stays_on_the_fast_path(nursery, mock
     """Also if the others commit meanwhile. It knows how long its write takes."""
     bench, writer = await slow(leader, nursery)
     for index in range(2, 6):
-        proposal = bench.node.propose_steady(b"x", lambda _: None)
+        proposal = bench.node.propose_on_fast_path(b"x", lambda _: None)
         answer(bench, 2, index)
         answer(bench, 3, index)
         mock_clock.jump(0.1)
@@ -299,12 +301,12 @@ async def test_fast_path_proposal_is_accepted_right_after_a_slow_path_proposal_i
 ):
     """It may run before the loop, which was woken by the same entry."""
     bench = await leader(nursery, Writer())
-    proposal = bench.node.propose_now(b"x")
+    proposal = bench.node.propose_without_waiting(b"x")
     await wait_all_tasks_blocked()
     answer(bench, 2, 2)
     await proposal.applied()
     bench.node._wake()  # whichever of the two has run first
-    assert bench.node.propose_steady(b"y", lambda _: None)
+    assert bench.node.propose_on_fast_path(b"y", lambda _: None)
 
 
 async def test_follower_resumes_inline_log_writes_right_after_a_threaded_write(nursery, mock_clock):
@@ -363,7 +365,7 @@ async def test_error_after_a_slow_write_stops_the_node(mock_clock):
         async with trio.open_nursery() as nursery:
             bench, writer = await slow(follower, nursery)
             bench.append(FIRST, commit=2)
-            bench.machine.apply_steady = lambda _: 1 / 0
+            bench.machine.try_apply_on_fast_path = lambda _: 1 / 0
             writer.end()
 
 
@@ -408,7 +410,9 @@ async def _play(steps, *, leads, writer):
                 node.receive([message])
             elif what == "entry":
                 data = b"%d" % last
-                assert node.propose_steady(data, lambda _: None) or node.propose_now(data)
+                assert node.propose_on_fast_path(
+                    data, lambda _: None
+                ) or node.propose_without_waiting(data)
             else:
                 kind = MessageType.HEARTBEAT_RESP if what == "beat" else MessageType.APP_RESP
                 node.receive([replace(message, type=kind, log_term=0, reject=what == "refuse")])
@@ -436,7 +440,7 @@ def test_both_paths_reach_the_same_state_log_and_frames(steps, leads):
 def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
     """Not until the write has ended, and not at all after a few such writes."""
     writer = WriterThread()
-    for _ in range(CONSECUTIVE_SLOW_WRITES_MAX):
+    for _ in range(CONSECUTIVE_SLOW_LOG_WRITES_MAX):
         disk = threading.Event()
         assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)
         disk.set()

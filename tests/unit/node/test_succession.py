@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.node.succession import Succession
+from kingbus.node.succession import EarlyElectionSchedule
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.peer import PeerFacts
 from tests.support.node.single_driver import ELECTION_SECONDS, Bench
@@ -14,7 +14,7 @@ LEADER = 2
 
 def turns(member_id, voters):
     """When a member stands if no one ever leads."""
-    succession = Succession(member_id)
+    succession = EarlyElectionSchedule(member_id)
     succession.begin(voters=voters, leader_id=LEADER, term=1, now=10.0)
     found = []
     while (at := succession.next_campaign_time) < float("inf"):
@@ -36,7 +36,7 @@ def test_no_two_members_campaign_at_the_same_moment(voters):
 @pytest.mark.parametrize("now", [{"leader_id": 3, "term": 1}, {"leader_id": 0, "term": 2}])
 def test_scheduled_early_election_is_cancelled_by_a_new_leader_or_a_vote(now):
     """Somebody leads, or this member has voted for somebody."""
-    succession = Succession(1)
+    succession = EarlyElectionSchedule(1)
     succession.begin(voters=(1, 2, 3), leader_id=LEADER, term=1, now=0.0)
     assert not succession.is_due(**now, now=100.0)
     assert succession.next_campaign_time == float("inf")
@@ -70,10 +70,10 @@ async def test_no_election_starts_if_the_lost_leader_sends_heartbeats_again(
     nursery.start_soon(bench.node.run)
     bench.hear(MessageType.HEARTBEAT)
     bench.node.report_unreachable(LEADER)
-    await bench.node.next_round()
+    await bench.node.wait_for_next_iteration()
     bench.transport.of_peers = PeerFacts()
     for _ in range(20):
         bench.node.receive([Message(MessageType.HEARTBEAT, to=1, from_=LEADER, term=1)])
-        await bench.node.next_round()
+        await bench.node.wait_for_next_iteration()
 
     assert MessageType.PRE_VOTE not in bench.transport.kinds()

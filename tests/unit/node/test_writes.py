@@ -5,7 +5,7 @@ from collections import deque
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.node.writes import gather
+from kingbus.node.writes import combine_queued_writes
 from kingbus.raft.types import Entry, HardState, Message, MessageType, Snapshot
 
 
@@ -61,7 +61,7 @@ def test_one_write_leaves_what_many_would(messages):
     log, state, responses = [], HardState(), []
     queue = deque(messages)
     while queue:
-        gathered = gather(queue, state)
+        gathered = combine_queued_writes(queue, state)
         written(log, gathered.entries)
         state = gathered.hard_state or state
         responses += gathered.responses
@@ -73,11 +73,11 @@ def test_commit_index_change_alone_does_not_trigger_a_log_write():
     """Commit alone waits for the next write; a vote, a term or an entry does not."""
     saved = HardState(3, 1, 10)
 
-    assert not gather(deque([append(state=(3, 1, 12))]), saved).needs_write
-    assert not gather(deque([append()]), saved).needs_write
-    assert gather(deque([append(state=(3, 2, 10))]), saved).needs_write
-    assert gather(deque([append(state=(4, 1, 10))]), saved).needs_write
-    assert gather(deque([append(run(3, 11, 1))]), saved).needs_write
+    assert not combine_queued_writes(deque([append(state=(3, 1, 12))]), saved).needs_write
+    assert not combine_queued_writes(deque([append()]), saved).needs_write
+    assert combine_queued_writes(deque([append(state=(3, 2, 10))]), saved).needs_write
+    assert combine_queued_writes(deque([append(state=(4, 1, 10))]), saved).needs_write
+    assert combine_queued_writes(deque([append(run(3, 11, 1))]), saved).needs_write
 
 
 def test_snapshot_starts_a_new_write_batch():
@@ -90,7 +90,10 @@ def test_snapshot_starts_a_new_write_batch():
             append(run(3, 21, 1), note=3),
         ]
     )
-    first, second = gather(queue, HardState(3, 1, 10)), gather(queue, HardState(3, 1, 10))
+    first, second = (
+        combine_queued_writes(queue, HardState(3, 1, 10)),
+        combine_queued_writes(queue, HardState(3, 1, 10)),
+    )
 
     assert [entry.index for entry in first.entries] == [11, 12]
     assert first.snapshot is None
@@ -103,5 +106,5 @@ def test_write_batch_size_is_limited():
     data = b"x" * (16 << 20)
     queue = deque(append([Entry(1, index, data=data)]) for index in range(1, 11))
 
-    assert len(gather(queue, HardState()).entries) < 10
+    assert len(combine_queued_writes(queue, HardState()).entries) < 10
     assert queue

@@ -146,7 +146,7 @@ def test_transactions_that_depend_on_a_skipped_transaction_are_found(
 def test_all_dependent_transactions_are_counted_but_the_listing_is_truncated() -> None:
     found = found_in(["ALTER TABLE t DROP c", *map(insert, range(40))], "1:3", end=30, listed=2)
     assert numbers(found.dependent) == [2, *range(4, 31)]
-    assert [each.gtid.rpartition(":")[2] for each in found.listed] == ["2", "4"]
+    assert [each.gtid.rpartition(":")[2] for each in found.first_transactions] == ["2", "4"]
 
 
 @pytest.mark.parametrize(
@@ -167,7 +167,7 @@ def test_a_transaction_that_changes_unknown_tables_causes_a_warning(
     statement: str, *, is_untraced: bool
 ) -> None:
     changes = found_in([statement, OTHER]).left_out_changes
-    named = [str(table) for kind, table in changes if kind == dependence.STATEMENT]
+    named = [str(table) for kind, table in changes if kind == dependence.INDIRECT_STATEMENT_KIND]
     assert bool(list(indirect_write_warnings(named, [Table("shop", "v")]))) is is_untraced
 
 

@@ -4,7 +4,13 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.recovery.plan import Plan, PlanError, format_gtid_set, parse_single_gtid, plan_recovery
+from kingbus.recovery.plan import (
+    BinlogRecoveryPlan,
+    PlanError,
+    format_gtid_set,
+    parse_single_gtid,
+    plan_recovery,
+)
 from kingbus.recovery.plan_start import gtids_before_position
 from kingbus.relay.log_end import LogEnd
 from kingbus.search.ends import find_recovery_end
@@ -36,7 +42,9 @@ def node() -> RelayNode:
     return found
 
 
-async def planned(node: RelayNode, backup: str, after: str, without: str = "") -> Plan:
+async def planned(
+    node: RelayNode, backup: str, after: str, without: str = ""
+) -> BinlogRecoveryPlan:
     end = await find_recovery_end(node.relay, after=gtids(after))
     return plan_recovery(node.relay.state, gtids(backup), end, left_out=gtids(without))
 
@@ -56,7 +64,7 @@ async def test_recovery_plan_counts_transactions_missing_from_the_backup(node: R
 async def test_a_backup_with_an_empty_gtid_set_needs_every_transaction(node: RelayNode) -> None:
     plan = await planned(node, "", "a:12")
     assert plan.transactions == 12
-    assert plan.size == sum(part.until - 4 for part in plan.parts)
+    assert plan.estimated_bytes == sum(part.until - 4 for part in plan.parts)
 
 
 async def test_recovery_plan_lists_purged_transactions_as_missing_unless_they_are_archived(
@@ -151,7 +159,7 @@ class MariaState:
         raise AssertionError("there is no file")
 
 
-def maria(backup: str, end: str, without: str = "") -> Plan:
+def maria(backup: str, end: str, without: str = "") -> BinlogRecoveryPlan:
     at = LogEnd(ordinal=1, file="binlog.000001", position=99, executed=GtidSet.parse(end))
     left_out = parse_single_gtid(without) if without else GtidSet()
     return plan_recovery(MariaState(), GtidSet.parse(backup), at, left_out=left_out)

@@ -12,7 +12,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Channel, Command, MemberAttributes, Purge, ServerConfig
-from kingbus.relay.relays import Relays
+from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.command import decode, encode
 from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.state.relay_state import RelayState
@@ -41,14 +41,14 @@ def alone(node: RelayNode, channel: int) -> RelayState:
         if mine and (kind != "channel" or not channel):
             state.apply(entry.index, command, packet_bytes=len(packets))
         else:
-            state.skip(entry.index)
+            state.skip_log_entry(entry.index)
     return state
 
 
 def same(one: RelayState, other: RelayState) -> bool:
     last = max(one.index, other.index)
     for state in (one, other):
-        state.skip(last)
+        state.skip_log_entry(last)
     return one.digest() == other.digest()
 
 
@@ -78,7 +78,7 @@ def mixed(actions: Actions, node: RelayNode) -> list[RelayNode]:
             case "mark":
                 cut(held, mark=True)
             case "cut at mark":
-                cut(held, first_index=held.relay.state.cut_mark_log_index + 1)
+                cut(held, first_index=held.relay.state.pending_partial_purge_index + 1)
             case "purge":
                 last = held.relay.state.files[-1].first_index
                 held.command(Command(purge=Purge(channel=held.channel, first_index=last)))
@@ -132,7 +132,7 @@ def test_commands_for_an_unknown_channel_are_ignored() -> None:
     assert list(node.machine.channels) == [0]
     assert node.relay.state.servers == {}
     alone_state = RelayState()
-    alone_state.skip(2)
+    alone_state.skip_log_entry(2)
     assert node.relay.state.digest() == alone_state.digest() != before
 
 
@@ -148,7 +148,7 @@ def test_named_channel_state_ignores_cluster_wide_commands() -> None:
     assert named.relay.state.servers[7].address == "a:2"
     for state in (node.relay.state, named.relay.state):
         other = ServerConfig(channel=2, member_id=8, address="a:3")
-        assert not state.apply(state.index + 1, Command(server_config=other)).accepted
+        assert not state.apply(state.index + 1, Command(server_config=other)).is_accepted
 
 
 @pytest.mark.parametrize(
@@ -244,7 +244,7 @@ def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -
     assert state.files[0].ordinal == 3
     position = state.files[0].cut_position
     cut(quiet, mark=True)
-    assert state.cut_mark_log_index == 0, "nothing is held"
+    assert state.pending_partial_purge_index == 0, "nothing is held"
     cut(quiet)
     assert state.files[0].first_index == state.index + 1, "the log may begin later now"
     assert state.files[0].cut_position == position
@@ -255,7 +255,7 @@ async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_marked_
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
     cut(quiet, mark=True, description=description(quiet))
-    marked = quiet.relay.state.cut_mark_log_index
+    marked = quiet.relay.state.pending_partial_purge_index
     assert marked == len(node.log.entries)
     assert quiet.relay.state.files[0].ordinal == 1, "nothing is dropped by a mark"
     more = binlog(2, range(3, 9))
@@ -265,7 +265,7 @@ async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_marked_
     quiet.batch(more, packets[2:])
     cut(quiet, first_index=marked + 1)
     state = quiet.relay.state
-    assert (state.files[0].cut_position, state.cut_mark_log_index) == (end, 0)
+    assert (state.files[0].cut_position, state.pending_partial_purge_index) == (end, 0)
     assert len(await quiet.relay.read_rows(0, 9)) == 2
     behind = await quiet.dump(by_gtid("a:1-6"))
     assert behind.refusal is None
@@ -284,7 +284,7 @@ async def test_cdc_connector_can_open_a_partly_purged_binlog_but_never_skips_sil
     more = binlog(2, range(3, 9))
     events = more.events[len(binlog(2, range(3, 6)).events) :]
     quiet.batch(more, packets_of(events))
-    connector = partial(by_position, rising_names=lambda: state.rising_names)
+    connector = partial(by_position, rising_names=lambda: state.monotonic_file_names)
     earliest = await quiet.dump(connector())
     assert earliest.stored[1:] == [event.data for event in events]
     for position, sent in ((4, earliest.stored[:1]), (5, [])):
@@ -301,13 +301,13 @@ def test_pending_purge_position_survives_a_restart_and_is_cleared_on_binlog_rota
     """Until then it is kept, also over a restart."""
     node, quiet = quiet_and_busy()
     cut(quiet, mark=True)
-    marked = quiet.relay.state.cut_mark_log_index
+    marked = quiet.relay.state.pending_partial_purge_index
     node.restart()
     again = ChannelNode(node, 1)
-    assert again.relay.state.cut_mark_log_index == marked > 0
+    assert again.relay.state.pending_partial_purge_index == marked > 0
     again.session()
     again.hold(binlog(3, range(6, 8)))
-    assert again.relay.state.cut_mark_log_index == 0
+    assert again.relay.state.pending_partial_purge_index == 0
     cut(again, first_index=marked + 1)
     assert [row.ordinal for row in again.relay.state.files] == [1, 2, 3]
 
@@ -458,7 +458,7 @@ async def test_member_restored_from_a_snapshot_has_the_same_state_in_every_chann
     last = node.machine.applied_index
     assert await new.node.machine.digest_at(last) == await node.machine.digest_at(last)
     assert new.node.relay.state.channels == {"one": 1, "two": 2, "three": 3}
-    again: Relays = new.node.load()
+    again: RelayStateMachine = new.node.load()
     assert await again.digest_at(last) == await node.machine.digest_at(last)
     rows = new.node.machine.channels[1]
     assert [each.index for each in await rows.read_rows(0, 100)] == [

@@ -5,7 +5,7 @@ import pytest
 from kingbus.pb.record_pb2 import BatchRow
 from kingbus.relay.check import StateDiffersError, check_state
 from kingbus.storage.log import LogStore
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.damage.history import made
 from tests.damage.member import Machine, Promised, live
 
@@ -54,34 +54,34 @@ def test_state_check_passes_on_intact_member_data_without_modifying_files(member
 def other_row(applied, term, rows, files, _):
     index, row = rows[len(rows) // 2]
     row.end_position += 1
-    return StateWrite(applied=applied, term=term, batches=[(index, row)])
+    return StateDatabaseWrite(applied=applied, term=term, batches=[(index, row)])
 
 
 def one_row_less(applied, term, rows, files, _):
-    return StateWrite(applied=applied, term=term, deleted_batches=[rows[len(rows) // 2][0]])
+    return StateDatabaseWrite(applied=applied, term=term, deleted_batches=[rows[len(rows) // 2][0]])
 
 
 def one_row_more(applied, term, rows, files, _):
-    return StateWrite(applied=applied, term=term, batches=[(applied, BatchRow(file=1))])
+    return StateDatabaseWrite(applied=applied, term=term, batches=[(applied, BatchRow(file=1))])
 
 
 def behind_the_last(applied, term, rows, files, _):
-    return StateWrite(applied=applied, term=term, batches=[(applied + 9, BatchRow(file=1))])
+    return StateDatabaseWrite(applied=applied, term=term, batches=[(applied + 9, BatchRow(file=1))])
 
 
 def other_file(applied, term, rows, files, _):
     files[0].last_time += 1
-    return StateWrite(applied=applied, term=term, files=[files[0]])
+    return StateDatabaseWrite(applied=applied, term=term, files=[files[0]])
 
 
 def other_state(applied, term, rows, files, database):
     record = database.checkpoint()
     record.epoch += 1
-    return StateWrite(applied=applied, term=term, checkpoint=record)
+    return StateDatabaseWrite(applied=applied, term=term, checkpoint=record)
 
 
 def ahead(applied, term, rows, files, _):
-    return StateWrite(applied=applied + 1000, term=term)
+    return StateDatabaseWrite(applied=applied + 1000, term=term)
 
 
 @pytest.mark.parametrize(

@@ -9,18 +9,18 @@ from kingbus.relay.pacing import (
     PAUSE_TO_WORK_RATIO,
     READER_SPEED_RATIO_MIN,
     THROTTLE_RELEASE_SECONDS,
-    Pacing,
+    BinlogReadThrottler,
 )
 
 PART = 1 << 20
 
 
-async def parts_read(pacing: Pacing, *, readers: int, growth: int) -> list[int]:
+async def parts_read(pacing: BinlogReadThrottler, *, readers: int, growth: int) -> list[int]:
     """By each reader in a second, while the log grows by so many bytes every millisecond."""
     counts = [0] * readers
 
     async def read(number: int) -> None:
-        pace = pacing.reader()
+        pace = pacing.create_reader_throttle()
         while True:
             await pace.yield_to_commits(PART)
             await trio.sleep(0.001)
@@ -36,8 +36,8 @@ async def parts_read(pacing: Pacing, *, readers: int, growth: int) -> list[int]:
     return counts
 
 
-def semi_sync() -> Pacing:
-    pacing = Pacing()
+def semi_sync() -> BinlogReadThrottler:
+    pacing = BinlogReadThrottler()
     pacing.are_commits_waiting = lambda: True
     return pacing
 
@@ -52,7 +52,7 @@ async def test_log_readers_share_a_limited_time_slice_while_semi_sync_commits_wa
     assert max(counts) - min(counts) <= 2
 
 
-@pytest.mark.parametrize(("pacing", "growth"), [(Pacing, 400), (semi_sync, 0)])
+@pytest.mark.parametrize(("pacing", "growth"), [(BinlogReadThrottler, 400), (semi_sync, 0)])
 async def test_log_readers_are_not_throttled_when_no_commit_waits(
     autojump_clock, pacing, growth: int
 ) -> None:
@@ -62,22 +62,22 @@ async def test_log_readers_are_not_throttled_when_no_commit_waits(
 @pytest.mark.parametrize(
     ("rest", "growth", "speed"),
     [
-        (Pacing.rest, 0, 100),
-        (Pacing.rest, 1, 100 / (1 + PAUSE_TO_WORK_RATIO)),
-        (Pacing.rest, 15, 15 * BACKGROUND_SPEED_RATIO_MIN),
-        (Pacing.rest, 60, 100),
-        (Pacing.follow, 0, 100),
-        (Pacing.follow, 1, 10),
-        (Pacing.follow, 16, 20),
-        (Pacing.follow, 90, 100),
+        (BinlogReadThrottler.pause_after_background_step, 0, 100),
+        (BinlogReadThrottler.pause_after_background_step, 1, 100 / (1 + PAUSE_TO_WORK_RATIO)),
+        (BinlogReadThrottler.pause_after_background_step, 15, 15 * BACKGROUND_SPEED_RATIO_MIN),
+        (BinlogReadThrottler.pause_after_background_step, 60, 100),
+        (BinlogReadThrottler.pause_to_match_log_growth, 0, 100),
+        (BinlogReadThrottler.pause_to_match_log_growth, 1, 10),
+        (BinlogReadThrottler.pause_to_match_log_growth, 16, 20),
+        (BinlogReadThrottler.pause_to_match_log_growth, 90, 100),
     ],
 )
 async def test_background_log_work_is_throttled_only_while_it_keeps_up_with_log_growth(
     autojump_clock, rest, growth, speed
 ) -> None:
     """Growth and speed are in parts a second. Without rests, the work does 100."""
-    pacing, start = Pacing(), trio.current_time()
-    pacing.growth()
+    pacing, start = BinlogReadThrottler(), trio.current_time()
+    pacing.growth_bytes_per_second()
     await trio.sleep(10)  # time without work earns no right to a burst
     for _ in range(100):
         began = trio.current_time()

@@ -16,14 +16,14 @@ from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay import channel_log
 from kingbus.relay import relays as relay_module
-from kingbus.relay.relays import RelayLoadError, Relays
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row
+from kingbus.relay.relays import RelayLoadError, RelayStateMachine
+from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state import packed_sets
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.command import decode, encode
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.relay_feed import Feed, history, steps
 from tests.support.relay_logs import UUID_A, BinlogFile, batch_command, gtids, packets_of
 from tests.support.relay_node import Applied, MemoryDatabase, RelayNode, by_position, run_inline
@@ -93,7 +93,7 @@ class CutDatabase(MemoryDatabase):
         super().__init__()
         self.writes = writes
 
-    def write(self, changes: StateWrite) -> None:
+    def write(self, changes: StateDatabaseWrite) -> None:
         if not self.writes:
             raise PowerCutError
         self.writes -= 1
@@ -127,11 +127,11 @@ def test_crash_between_two_database_writes_of_one_apply_leaves_a_consistent_stat
     entries, members = node.log.entries, Members(cluster_id=7, index=1)
 
     database = CutDatabase(writes)
-    relay = Relays.load(database=database, log=node.log, runner=run_inline)
+    relay = RelayStateMachine.load(database=database, log=node.log, runner=run_inline)
     with contextlib.suppress(PowerCutError):
         relay.apply(Applied(entries=entries, members={1: members}))
     database.writes = 1000
-    again = Relays.load(database=database, log=node.log, runner=run_inline)
+    again = RelayStateMachine.load(database=database, log=node.log, runner=run_inline)
 
     applied = again.applied_index
     assert (applied == len(entries)) == (writes >= 3)
@@ -184,7 +184,7 @@ def test_crash_right_after_a_binlog_rotation_with_a_large_gtid_set_loses_no_stat
         relay = node.machine
         assert relay.has_postponed
         while does_postponed and relay.has_postponed:
-            relay.do_postponed()
+            relay.run_one_postponed_task()
         if does_postponed:
             assert node.database.record.index == relay.applied_index
             assert not any(row.previous_gtids for row in relay.state.files[1:-1])
@@ -282,7 +282,7 @@ async def test_all_waiting_binlog_readers_wake_when_new_transactions_become_visi
     seen = [0] * 1000
 
     async def wait(number: int) -> None:
-        visible = VisibleEnd()
+        visible = ReadableBinlogEnd()
         while visible.position < file.end:
             await node.relay.wait_for_new_events(visible)
             assert node.relay.state.visible != visible
@@ -355,8 +355,8 @@ async def test_index_read_racing_with_a_truncation_returns_no_discarded_events()
 
         node.database.batch_rows = racing  # type: ignore[method-assign]
         nursery.start_soon(read)
-    assert [(row.index, row.row.packets) for row in found] == [(2, 2), (3, 4)]
-    assert found[-1].row.end_position == file.events[5].end
+    assert [(row.index, row.batch_row.packets) for row in found] == [(2, 2), (3, 4)]
+    assert found[-1].batch_row.end_position == file.events[5].end
 
 
 async def test_concurrent_readers_of_a_batch_share_one_read() -> None:
@@ -386,7 +386,7 @@ async def test_position_lookup_tolerates_a_concurrent_purge() -> None:
     event = max(file.events, key=lambda each: len(each.data))
     row = node.relay.state.files[0]
     found = await node.relay.find_row(row, event.start)
-    assert found is not None and not found.row.begins_in_event
+    assert found is not None and not found.batch_row.begins_in_event
     del node.database.rows[found.index]
     assert await node.relay.find_row(row, event.start) is None
 
@@ -430,11 +430,11 @@ def test_accepted_gtid_gap_applied_in_a_batch_deletes_index_rows_of_earlier_binl
     assert sorted(node.database.files) == [row.ordinal for row in alone.files[:-1]]
 
     database = MemoryDatabase()
-    together = Relays.load(database=database, log=node.log, runner=run_inline)
+    together = RelayStateMachine.load(database=database, log=node.log, runner=run_inline)
     together.apply(Applied(entries=node.log.entries))
     assert together.state.digest() == alone.digest()
     assert database.rows == node.database.rows and database.files == node.database.files
-    again = Relays.load(database=database, log=node.log, runner=run_inline)
+    again = RelayStateMachine.load(database=database, log=node.log, runner=run_inline)
     assert again.state.digest() == alone.digest()
 
 
@@ -445,7 +445,7 @@ async def test_reading_a_purged_batch_raises_an_error_naming_the_log_entry() -> 
     node.relay._shared._batches.clear()
     node.log.first = 10
     with pytest.raises(PurgedWhileReadingError, match="entry 3"):
-        await node.relay.read_batch(Row(3, node.database.rows[3]))
+        await node.relay.read_batch(IndexedBatchMetadata(3, node.database.rows[3]))
 
 
 async def test_cancelled_batch_read_is_taken_over_by_another_waiting_reader() -> None:
@@ -453,7 +453,7 @@ async def test_cancelled_batch_read_is_taken_over_by_another_waiting_reader() ->
     node = RelayNode()
     node.hold(binlog(5), size=4)
     node.relay._shared._batches.clear()
-    held, row = trio.Event(), Row(3, node.database.rows[3])
+    held, row = trio.Event(), IndexedBatchMetadata(3, node.database.rows[3])
 
     async def slow(function, *args):  # type: ignore[no-untyped-def]
         if not held.is_set():
@@ -489,8 +489,10 @@ class StoredNode(RelayNode):
         super().__init__()
         self.database = MemoryDatabase()
 
-    def load(self) -> Relays:
-        return Relays.load(database=self.states, log=self.store, runner=trio.to_thread.run_sync)
+    def load(self) -> RelayStateMachine:
+        return RelayStateMachine.load(
+            database=self.states, log=self.store, runner=trio.to_thread.run_sync
+        )
 
     def commit(self, *data: bytes) -> None:
         entries = [self.entry(each) for each in data]
@@ -540,6 +542,6 @@ async def test_the_relay_works_with_a_real_database_and_real_segment_files(tmp_p
         for event in feed.visible()[0][1][5:40:7]:
             found = await node.relay.find_row(row, event.start)
             assert found is not None
-            assert found.row.start_position <= event.start < found.row.end_position
+            assert found.batch_row.start_position <= event.start < found.batch_row.end_position
     finally:
         node.close()

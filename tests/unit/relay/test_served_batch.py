@@ -35,7 +35,9 @@ def test_cached_batch_size_includes_its_parsed_metadata() -> None:
     file = BinlogFile("binlog.000001", UUID_A, previous)
     file.transaction(1)
     batch = served(file, packets_of(file.events))
-    assert batch.size >= len(batch.data) + batch.meta.ByteSize() > 3 * len(previous.encode())
+    assert (
+        batch.size >= len(batch.data) + batch.batch_metadata.ByteSize() > 3 * len(previous.encode())
+    )
 
 
 def test_batch_maps_packets_to_binlog_positions_and_back() -> None:
@@ -82,7 +84,9 @@ def test_a_batch_is_split_into_whole_transactions_to_send_and_to_skip() -> None:
     batch = served(file, packets_of(file.events))
 
     def cut(known: str, first: int = 0, skipping: bool = False) -> list[tuple[int, int, bool]]:
-        return batch.cut(first, batch.count, gtids(known), skipping=skipping)
+        return batch.split_into_send_and_skip_ranges(
+            first, batch.count, gtids(known), skipping=skipping
+        )
 
     assert cut("") == [(0, 22, True)]
     assert cut("b:1-9") == [(0, 22, True)]
@@ -99,7 +103,10 @@ def test_a_batch_is_split_into_whole_transactions_to_send_and_to_skip() -> None:
     ]
     assert cut("a:1-2", first=6) == [(6, 10, False), (10, 22, True)]
     assert cut("a:4", first=10) == [(10, 14, True), (14, 18, False), (18, 22, True)]
-    assert batch.cut(0, 10, gtids("a:2-4"), skipping=False) == [(0, 6, True), (6, 10, False)]
+    assert batch.split_into_send_and_skip_ranges(0, 10, gtids("a:2-4"), skipping=False) == [
+        (0, 6, True),
+        (6, 10, False),
+    ]
 
 
 def test_batch_gtid_filtering_distinguishes_source_uuids() -> None:
@@ -110,7 +117,7 @@ def test_batch_gtid_filtering_distinguishes_source_uuids() -> None:
     file.transaction(7)
     batch = served(file, packets_of(file.events))
 
-    spans = batch.cut(0, batch.count, gtids("a:2,b:7"), skipping=False)
+    spans = batch.split_into_send_and_skip_ranges(0, batch.count, gtids("a:2,b:7"), skipping=False)
 
     assert spans == [(0, 6, True), (6, 10, False), (10, 14, True), (14, 18, False)]
     found = [batch.transaction_before(packet) for packet in (0, 2, 3, 7, 11, 18)]

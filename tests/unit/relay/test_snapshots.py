@@ -7,7 +7,11 @@ from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import BatchRow, Members
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.served_rows import PurgedWhileReadingError, Row, SnapshotInstallingError
+from kingbus.relay.served_rows import (
+    IndexedBatchMetadata,
+    PurgedWhileReadingError,
+    SnapshotInstallingError,
+)
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot
@@ -73,11 +77,11 @@ async def test_only_a_snapshot_install_turns_a_cancelled_read_into_an_installing
 ):
     """A cancellation from elsewhere does not become an InstallingError."""
     node = RelayNode()
-    with trio.move_on_after(1) as scope, node.relay.reading():
+    with trio.move_on_after(1) as scope, node.relay.guard_long_read():
         await trio.sleep_forever()
     assert scope.cancelled_caught
     node.machine.begin_snapshot_install()
-    with pytest.raises(SnapshotInstallingError), node.relay.reading():
+    with pytest.raises(SnapshotInstallingError), node.relay.guard_long_read():
         await trio.sleep_forever()
 
 
@@ -86,7 +90,7 @@ def test_raft_entries_before_the_first_binlog_are_kept_until_a_binlog_purge():
     node = RelayNode()
     snapshots = RelaySnapshots(relays=node.machine, database=Starts({}), runner=run_inline)
     with pytest.raises(SnapshotTemporarilyUnavailableError):
-        snapshots.make()
+        snapshots.make_snapshot()
     node.hold(*files(3))
     assert node.relay.state.files[0].first_index > 1
     assert snapshots.first_index == 1
@@ -95,7 +99,7 @@ def test_raft_entries_before_the_first_binlog_are_kept_until_a_binlog_purge():
     node.command(Command(purge=Purge(first_index=second)))
     assert snapshots.first_index == second
     with pytest.raises(SnapshotTemporarilyUnavailableError):
-        snapshots.make()
+        snapshots.make_snapshot()
 
 
 class Starts:
@@ -122,16 +126,16 @@ def test_unusable_snapshots_are_refused_before_installation():
     snapshots = RelaySnapshots(relays=RelayNode().machine, database=Starts({}), runner=run_inline)
     record = RelayState().to_record()
     record.index = 50
-    snapshots.check(snapshot_of(record.SerializeToString()))
+    snapshots.check_snapshot(snapshot_of(record.SerializeToString()))
     with pytest.raises(UnreadableSnapshotError, match="51 has the relay state of index 50"):
-        snapshots.check(snapshot_of(record.SerializeToString(), index=51))
+        snapshots.check_snapshot(snapshot_of(record.SerializeToString(), index=51))
     with pytest.raises(UnreadableSnapshotError, match="does not decode"):
-        snapshots.check(snapshot_of(b"\xff\xff"))
+        snapshots.check_snapshot(snapshot_of(b"\xff\xff"))
     record.visible_index = 4
     record.first_file = 7
     record.file.ordinal = 9
     with pytest.raises(UnreadableSnapshotError, match="contradicts itself"):
-        snapshots.check(snapshot_of(record.SerializeToString()))
+        snapshots.check_snapshot(snapshot_of(record.SerializeToString()))
 
 
 async def test_snapshot_install_clears_cached_state_and_wakes_waiting_readers(autojump_clock):
@@ -139,7 +143,7 @@ async def test_snapshot_install_clears_cached_state_and_wakes_waiting_readers(au
     node = RelayNode(in_memory=100)
     node.hold(*files(2))
     held = node.relay.state.files[0].first_index
-    assert (await node.relay.read_batch(Row(held, BatchRow()))).count
+    assert (await node.relay.read_batch(IndexedBatchMetadata(held, BatchRow()))).count
     assert await node.relay.read_rows(0, 10)
     told = []
     snapshots = RelaySnapshots(
@@ -172,4 +176,4 @@ async def test_snapshot_install_clears_cached_state_and_wakes_waiting_readers(au
     node.log.first = 51
     assert await node.relay.read_rows(0, 10) == []
     with pytest.raises(PurgedWhileReadingError):
-        await node.relay.read_batch(Row(held, BatchRow()))
+        await node.relay.read_batch(IndexedBatchMetadata(held, BatchRow()))

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from kingbus import metrics
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.ingest import BinlogStreamParser
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.recovery.dependents import find_dependents
@@ -188,13 +188,13 @@ def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
         if form == 1:
             file.checkpoint()
         last[domain] = server, number
-        positions.append((Position(dict(last)), file.position))
+        positions.append((MariadbGtidPosition(dict(last)), file.position))
     had, position = positions[pick % len(positions) // 2]
     until = positions[pick % len(positions)][0]
     node = RelayNode()
     wanted = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
     node.command(Command(receiver_session=wanted))
-    stream = IngestStream(node.relay.state.resume_point())
+    stream = BinlogStreamParser(node.relay.state.resume_point())
     for packet in events.packets_of(list(file.sent_from(4))):
         stream.receive(packet)
         for batch in stream.take(idle=True):
@@ -369,7 +369,7 @@ async def test_span_indexing_continues_past_a_corrupt_log_entry() -> None:
 async def test_span_index_of_an_encrypted_log_does_not_expose_table_names(
     tmp_path: Path, level: int
 ) -> None:
-    key = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
+    key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
     node = DiskNode(tmp_path, at_rest=LogEncodingSettings(level=level, key=key))
     try:
         await noted(node)
@@ -390,7 +390,7 @@ def all_bytes(directory: Path) -> bytes:
 async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
     tmp_path: Path,
 ) -> None:
-    key = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
+    key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
     node = DiskNode(tmp_path, at_rest=LogEncodingSettings(key=key))
     hold_as_committed(node, shop())
     node.close()
@@ -398,7 +398,7 @@ async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
         node.directory, segment_bytes=1 << 20, reserve_bytes=1 << 30, keys=Keyring([key])
     )
     try:
-        assert b"orders" not in store.seal_note(b"orders")
+        assert b"orders" not in store.encrypt_span_summary(b"orders")
     finally:
         store.abandon()
 
@@ -419,7 +419,7 @@ async def test_filtered_log_scan_raises_if_its_next_binlog_file_was_purged() -> 
     changes.change(second, 101, [("delete", "shop.users", 1)])
     hold_as_committed(node, shop(), second)
     steps = FilteredWalk(node.relay, node.relay.state.files, lambda *_: True)
-    while (await steps.next()).parts:
+    while (await steps.next()).rows_and_batches:
         pass
     cut(node)
     with pytest.raises(PurgedWhileReadingError):

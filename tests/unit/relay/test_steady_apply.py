@@ -38,7 +38,7 @@ class SteadyNode(RelayNode):
 
     def apply(self, data: bytes) -> bool:
         entry = self.entry(data)
-        if self.machine.apply_steady(entry):
+        if self.machine.try_apply_on_fast_path(entry):
             self.taken += 1
             return True
         self.machine.apply(Applied(entries=[entry]))
@@ -47,7 +47,7 @@ class SteadyNode(RelayNode):
     def commit(self, *data: bytes) -> None:
         for each in data:
             self.apply(each)
-        self.machine.serve_steady()
+        self.machine.deliver_fast_path_batches()
 
 
 class Twins(RelayNode):
@@ -75,7 +75,7 @@ def assert_same(general: RelayNode, steady: RelayNode) -> None:
         twin = steady.machine.channels[number]
         assert twin.state.visible == log.state.visible
         assert twin.recent_rows(0, 1000) == log.recent_rows(0, 1000)
-    steady.machine.flush()
+    steady.machine.flush_deferred_writes()
     assert stored(steady.database) == stored(general.database)
 
 
@@ -127,7 +127,7 @@ def test_both_paths_store_and_send_the_same(actions, named, data) -> None:
         async with sending(general, steady) as attach:
             for action in actions:
                 if len(pairs) < 3 and noise.random() < 0.5:
-                    twins.steady.machine.serve_steady()
+                    twins.steady.machine.deliver_fast_path_batches()
                     known = some_of(feed, data)
                     request = DumpRequest(kind="gtid", gtid_set=known, checksum="CRC32")
                     pairs.append((Together(request), Together(request, room)))
@@ -143,10 +143,10 @@ def test_both_paths_store_and_send_the_same(actions, named, data) -> None:
                 else:
                     perform(feed, action)
                 if is_in_step or noise.random() < 0.6:
-                    twins.steady.machine.serve_steady()
+                    twins.steady.machine.deliver_fast_path_batches()
                 if is_in_step or noise.random() < 0.6:
                     await trio.testing.wait_all_tasks_blocked()
-            twins.steady.machine.serve_steady()
+            twins.steady.machine.deliver_fast_path_batches()
             await trio.testing.wait_all_tasks_blocked()
             for one, other in pairs:
                 other.check()
@@ -313,7 +313,7 @@ def test_any_bytes_leave_the_same_state(batches, damage, kept) -> None:
         try:
             twins.commit(bytes(data))
         except UnknownCommandVersionError:
-            assert not twins.steady.machine.apply_steady(twins.log.entries[-1])
+            assert not twins.steady.machine.try_apply_on_fast_path(twins.log.entries[-1])
         assert_same(twins, twins.steady)
 
 
@@ -322,22 +322,22 @@ def test_fast_apply_path_accepts_only_the_next_event_batch() -> None:
     machine, entry = twins.steady.machine, twins.steady.entry(data_of(command, packets))
     for version in (0, COMMAND_VERSION + 1):
         other = Command(version=version, event_batch=command.event_batch)
-        assert not machine.apply_steady(replace(entry, data=data_of(other, packets)))
-    assert not machine.apply_steady(replace(entry, data=entry.data + bytes(64 << 10)))
-    assert not machine.apply_steady(replace(entry, index=entry.index + 1))
-    assert not machine.apply_steady(replace(entry, type=EntryType(1)))
+        assert not machine.try_apply_on_fast_path(replace(entry, data=data_of(other, packets)))
+    assert not machine.try_apply_on_fast_path(replace(entry, data=entry.data + bytes(64 << 10)))
+    assert not machine.try_apply_on_fast_path(replace(entry, index=entry.index + 1))
+    assert not machine.try_apply_on_fast_path(replace(entry, type=EntryType(1)))
     machine.begin_snapshot_install()
-    assert not machine.apply_steady(entry)
+    assert not machine.try_apply_on_fast_path(entry)
     assert machine.digest() == twins.machine.digest()
     machine.install(machine.state)
-    assert machine.apply_steady(entry)
+    assert machine.try_apply_on_fast_path(entry)
 
 
 def test_event_batch_already_covered_by_a_snapshot_is_not_applied_twice() -> None:
     """A channel may be ahead of the log."""
     twins, command, packets = before_a_batch()
     for node in (twins, twins.steady):
-        node.relay.state.skip(len(node.log.entries) + 1)
+        node.relay.state.skip_log_entry(len(node.log.entries) + 1)
     twins.commit(data_of(command, packets))
     assert_same(twins, twins.steady)
 
@@ -467,14 +467,14 @@ async def test_event_batches_applied_together_are_sent_to_a_replica_in_one_write
         await trio.testing.wait_all_tasks_blocked()
         for _ in range(3):
             commit(feed, 10)
-        twins.steady.machine.serve_steady()
+        twins.steady.machine.deliver_fast_path_batches()
         assert (twins.steady.taken, replica.at_once) == (3, 1)
         assert transactions_in(replica) == missing(feed, replica.request.gtid_set)
 
 
 async def test_individually_served_dump_gets_new_events_without_disk_or_database_reads() -> None:
     node, replica = SteadyNode(), waiting()
-    feed, replica.sends_at_once = at_the_end(node), False
+    feed, replica.can_send_nowait = at_the_end(node), False
     async with sending(node) as attach:
         attach(node, replica)
         await trio.testing.wait_all_tasks_blocked()

@@ -14,7 +14,7 @@ from kingbus.binlog.artificial import format_description_for_dump
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import Row
+from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.replicas.dump import dump
 from kingbus.replicas.dump import session as dump_session
 from kingbus.replicas.dump.request import DumpRequest
@@ -55,7 +55,7 @@ def node(tmp_path: Path) -> Iterator[DiskNode]:
     node.close()
 
 
-def rows(node: DiskNode) -> list[Row]:
+def rows(node: DiskNode) -> list[IndexedBatchMetadata]:
     """All that are held."""
     return trio.run(node.relay.read_rows, 0, 1 << 20)
 
@@ -63,7 +63,7 @@ def rows(node: DiskNode) -> list[Row]:
 def unread(node: DiskNode) -> int:
     """The bytes of all batches except the first and last of each file, which are read."""
     seen = {index for file in files(node) for index in (file.first_index, file.last_index)}
-    return sum(row.row.bytes for row in rows(node) if row.index not in seen)
+    return sum(row.batch_row.bytes for row in rows(node) if row.index not in seen)
 
 
 def files(node: DiskNode) -> list[FileRow]:
@@ -102,7 +102,7 @@ async def attached(node: DiskNode, *, stop_at: int = 1 << 60) -> AsyncIterator[A
             with trio.fail_after(20):
                 yield replica
         finally:
-            replica.sink.hurry()
+            replica.sink.shorten_send_timeout()
             replica.scope.cancel()
 
 
@@ -364,9 +364,9 @@ def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskN
     replica = trio.run(sent, node, by_gtid())
 
     assert b"".join(replica.stored) == b"".join(event.data for event in file.events[:42])
-    unread_rows = [row for row in rows(node) if row.row.HasField("first_sequence")][:-1]
+    unread_rows = [row for row in rows(node) if row.batch_row.HasField("first_sequence")][:-1]
     assert len(unread_rows) == 3, "not the truncated one"
-    assert replica.progress.file_bytes_sent == sum(row.row.bytes for row in unread_rows[1:])
+    assert replica.progress.file_bytes_sent == sum(row.batch_row.bytes for row in unread_rows[1:])
 
 
 @pytest.mark.parametrize("packets", [1, 3])
@@ -441,7 +441,7 @@ def test_a_purge_just_before_a_send_ends_the_dump(node: DiskNode) -> None:
         relay_stored = node.relay.stored
         left = 3
 
-        def stored_and_purge(row: Row):
+        def stored_and_purge(row: IndexedBatchMetadata):
             nonlocal left
             found = relay_stored(row)
             left -= 1

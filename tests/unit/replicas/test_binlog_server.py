@@ -36,7 +36,7 @@ from kingbus.replicas.server.binlog_server import THREAD_ID_BITS, BinlogServer, 
 from kingbus.replicas.server.client_wire import default_auth_plugin_for, greeting_version
 from kingbus.replicas.wire import streams
 from kingbus.security.certificate_files import read_certificate_and_key
-from kingbus.security.requirement import Requirement
+from kingbus.security.requirement import AccountTlsRequirement
 from kingbus.sql.prepared import PreparedStatements
 from tests.support.certificates import certificate
 from tests.support.issued import OTHER_AUTHORITY, authority_file, issue, issue_to_client
@@ -84,7 +84,9 @@ def login(
 
 
 def digest_of(server: BinlogServer) -> bytes | None:
-    return server.users.account("repl", server.users.find("repl", "127.0.0.1")).fast_digest
+    return server.users.build_auth_account(
+        "repl", server.users.find("repl", "127.0.0.1")
+    ).fast_digest
 
 
 async def test_second_login_uses_caching_sha2_fast_authentication() -> None:
@@ -292,7 +294,9 @@ async def test_every_login_method_works_over_tls(tmp_path: Path, plugin: str) ->
     context.load_cert_chain(certificate_file, key_file)
     async with serving(ssl_context=context, require_tls=True) as server:
         if plugin == "fast sha2":
-            server.users.remember(server.users.find("repl", "127.0.0.1"), PASSWORD.encode())
+            server.users.cache_fast_auth_digest(
+                server.users.find("repl", "127.0.0.1"), PASSWORD.encode()
+            )
         async with await connect(server) as client:
             await client.start_tls(ssl.create_default_context(cafile=str(certificate_file)))
             assert await client.login("repl", PASSWORD, plugin=plugin) == OK
@@ -341,8 +345,8 @@ async def test_client_certificates_are_requested_and_verified_once_an_account_ne
     asking.verify_mode = ssl.CERT_OPTIONAL
     ours = str(issue_to_client(tmp_path))
     others = str(issue_to_client(tmp_path, authority=OTHER_AUTHORITY))
-    exact = Requirement(kind="SPECIFIED", subject="/CN=app")
-    wrong = Requirement(kind="SPECIFIED", subject="/CN=other")
+    exact = AccountTlsRequirement(kind="SPECIFIED", subject="/CN=app")
+    wrong = AccountTlsRequirement(kind="SPECIFIED", subject="/CN=other")
     named = {"ssl_ca": str(files[0]), "ssl_verify_identity": False}
 
     async def outcome(user: str, file: str = "") -> object:
@@ -361,7 +365,7 @@ async def test_client_certificates_are_requested_and_verified_once_an_account_ne
         server.set_users(
             [
                 *USERS,
-                replace(USERS[1], name="any", require=Requirement(kind="X509")),
+                replace(USERS[1], name="any", require=AccountTlsRequirement(kind="X509")),
                 replace(USERS[1], name="exact", require=exact),
                 replace(USERS[1], name="wrong", require=wrong),
             ]
@@ -832,10 +836,10 @@ async def test_dump_stalled_in_a_purged_binlog_is_ended_with_an_error(
         server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
         assert len(server.replicas()) == 1
         server.properties.files = listed
-        connection.dump.progress.is_outside_log = True
+        connection.dump.progress.needs_no_local_log_file = True
         server.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
-        connection.dump.progress.is_outside_log = False
+        connection.dump.progress.needs_no_local_log_file = False
         server.end_dumps_in_purged_files(lambda _: False)
         error = await client.error()
         assert error.code == code
@@ -927,7 +931,7 @@ async def test_semi_sync_is_used_when_the_replica_requests_it_and_the_relay_offe
         await trio.testing.wait_all_tasks_blocked(0.01)
         assert server.replicas()[0].acknowledged_position == 4
     assert server.dumper.requests[0].semi_sync
-    assert f'replica="{REPLICA}"' not in metrics.exposition().decode()
+    assert f'replica="{REPLICA}"' not in metrics.render_prometheus_text().decode()
 
 
 async def test_semi_sync_replica_metrics_are_tracked_per_channel() -> None:
@@ -936,7 +940,7 @@ async def test_semi_sync_replica_metrics_are_tracked_per_channel() -> None:
     name, clients = "second", "kingbus_dump_semi_sync_clients"
 
     def measured() -> tuple[bool, bool]:
-        text = metrics.exposition().decode()
+        text = metrics.render_prometheus_text().decode()
         return (
             f'kingbus_replica_unacknowledged_bytes{{replica="{REPLICA}"}}' in text,
             f'unacknowledged_bytes{{channel="{name}",replica="{REPLICA}"}}' in text,
@@ -1107,12 +1111,12 @@ async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point()
             await begin_dump(client)
             (dump,) = server.replicas()
             assert (dump.semi_sync, dump.lag_bytes) == (False, None)
-            assert list(server.reading()) == []
+            assert list(server.iter_replica_files()) == []
             connection = next(iter(server.connections))
             assert connection.dump is not None
             connection.dump.progress.state = STATE_ALL_SENT
-            assert server.recovered == set()
-        await until(lambda: server.recovered == {"recovery-1"})
+            assert server.finished_recovery_users == set()
+        await until(lambda: server.finished_recovery_users == {"recovery-1"})
     assert [request.end for request in server.dumper.requests] == [END]
 
 
@@ -1124,7 +1128,7 @@ async def test_recovery_dump_does_not_disconnect_a_live_replica_with_the_same_se
             await begin_dump(live)
             await begin_dump(restored)
             dumps = [each.dump for each in server.connections if each.dump is not None]
-            assert [dump.replaced for dump in dumps] == [False, False]
+            assert [dump.is_replaced_by_newer_dump for dump in dumps] == [False, False]
             async with await replica(server, "recovery-1") as again:
                 await begin_dump(again)
                 assert (await restored.payload())[0] == 0xFF
@@ -1145,10 +1149,10 @@ async def test_briefly_connected_replica_is_still_reported_once_for_binlog_reten
     async with serving() as server:
         async with await replica(server) as client:
             await begin_dump(client)
-            assert list(server.reading()) == [(REPLICA, "binlog.000003")]
-            assert list(server.connections.hosts()) == [(REPLICA, "127.0.0.1")]
+            assert list(server.iter_replica_files()) == [(REPLICA, "binlog.000003")]
+            assert list(server.connections.iter_replica_hosts()) == [(REPLICA, "127.0.0.1")]
         await until(lambda: not server.replicas())
-        assert list(server.reading()) == []
+        assert list(server.iter_replica_files()) == []
         (left,) = server.pop_ended_dumps()
         assert (left.replica, left.host, left.file) == (REPLICA, "127.0.0.1", "binlog.000003")
         assert not left.refusal

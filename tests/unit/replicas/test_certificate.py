@@ -20,12 +20,12 @@ SALT = bytes(range(1, 21))
 
 @pytest.fixture(scope="module")
 def made() -> GeneratedCertificate:
-    return GeneratedCertificate.make(datetime.now(UTC))
+    return GeneratedCertificate.generate_first(datetime.now(UTC))
 
 
 def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
     """RSA of 2048 bits, ten years, and a name that is no host's; valid by slow clocks, too."""
-    made = GeneratedCertificate.make(NOW)
+    made = GeneratedCertificate.generate_first(NOW)
     key = made.x509.public_key()
     assert isinstance(key, rsa.RSAPublicKey)
     assert key.key_size == 2048
@@ -38,24 +38,24 @@ def test_the_generated_certificate_has_the_same_properties_as_mysqls() -> None:
 def test_the_certificate_is_renewed_before_it_expires(made: GeneratedCertificate) -> None:
     """The next one has another key; the one that clients may have in a file stays."""
     end = made.x509.not_valid_after_utc
-    assert not made.is_due(end - timedelta(days=31))
-    assert made.is_due(end - timedelta(days=29))
+    assert not made.is_due_for_renewal(end - timedelta(days=31))
+    assert made.is_due_for_renewal(end - timedelta(days=29))
     renewed = made.renewed(end)
     assert (made.number, renewed.number) == (1, 2)
     assert renewed.key != made.key
     assert renewed.login_key == made.login_key
-    assert not renewed.is_due(end)
+    assert not renewed.is_due_for_renewal(end)
 
 
 def test_the_certificates_keys_are_stored_encrypted_in_the_log(made: GeneratedCertificate) -> None:
     """Whoever has the cluster key reads it back; nobody else, and nothing shows a key."""
     secret = ClusterSecret.generate()
-    stored = made.sealed(secret)
-    assert GeneratedCertificate.opened(stored, secret) == made
+    stored = made.to_encrypted_record(secret)
+    assert GeneratedCertificate.from_encrypted_record(stored, secret) == made
     assert b"PRIVATE KEY" not in stored.SerializeToString()
     assert "PRIVATE KEY" not in repr(made)
     with pytest.raises(WrongKeyError):
-        GeneratedCertificate.opened(stored, ClusterSecret.generate())
+        GeneratedCertificate.from_encrypted_record(stored, ClusterSecret.generate())
 
 
 @pytest.mark.parametrize("old_clients", [True, False])
@@ -91,7 +91,7 @@ def test_the_previous_rsa_login_key_still_decrypts_passwords(made: GeneratedCert
     first = key.public_pem
     sent = encrypt_password(b"hunter2", SALT, first)
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
-    key.replace(GeneratedCertificate.make(NOW).login_key)
+    key.replace(GeneratedCertificate.generate_first(NOW).login_key)
     assert key.public_pem != first
     assert auth.decrypt_password(sent, SALT, key) == b"hunter2"
     assert key.decrypt(b"noise") is None

@@ -4,17 +4,17 @@ from itertools import count
 
 import pytest
 
-from kingbus.net.connection_limits import ConnectionLimiter, Slot
-from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, RESERVED_FILES, PortLimits
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
+from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, RESERVED_FILES, PortConnectionLimits
 from kingbus.replicas.server.binlog_server import ChannelLimiters
 
 
-def fill(limiter: ConnectionLimiter, host: str = "") -> list[Slot]:
+def fill(limiter: ConnectionLimiter, host: str = "") -> list[ConnectionSlot]:
     """Log in until the limiter refuses; each client has an address of its own unless one is
     given."""
-    found: list[Slot] = []
+    found: list[ConnectionSlot] = []
     for number in count():
-        slot = limiter.enter(host or f"10.0.{number >> 8}.{number & 255}")
+        slot = limiter.admit_connection(host or f"10.0.{number >> 8}.{number & 255}")
         if slot is None:
             break
         slot.mark_authenticated()
@@ -28,10 +28,10 @@ async def test_connections_of_all_channels_leave_enough_file_descriptors_for_the
     open_files: int, names: tuple[str, ...]
 ) -> None:
     """And a channel that is the only one in use gets all that a port may have."""
-    limits = PortLimits.within(open_files)
+    limits = PortConnectionLimits.from_open_files_limit(open_files)
     limiters = ChannelLimiters(limits)
 
-    admitted = [len(fill(limiters.of(name))) for name in names]
+    admitted = [len(fill(limiters.limiter_for_channel(name))) for name in names]
 
     others = limits.peers.total + limits.admin.total + limits.metrics.total
     assert 2 * sum(admitted) + others + RESERVED_FILES <= open_files
@@ -40,17 +40,17 @@ async def test_connections_of_all_channels_leave_enough_file_descriptors_for_the
 
 async def test_with_enough_descriptors_named_channels_do_not_limit_the_default_channel() -> None:
     """Each of the two limiters has its full number."""
-    limiters = ChannelLimiters(PortLimits.within(65536))
-    admitted = [len(fill(limiters.of(name))) for name in ("shop", "crm", "")]
+    limiters = ChannelLimiters(PortConnectionLimits.from_open_files_limit(65536))
+    admitted = [len(fill(limiters.limiter_for_channel(name))) for name in ("shop", "crm", "")]
     assert admitted == [REPLICA_CONNECTIONS_MAX, 0, REPLICA_CONNECTIONS_MAX]
 
 
 async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connection() -> None:
     """Or silent clients at one port would lock replicas out of another."""
-    limiters = ChannelLimiters(PortLimits.within(1024))
-    named, default = limiters.of("shop"), limiters.of("")
+    limiters = ChannelLimiters(PortConnectionLimits.from_open_files_limit(1024))
+    named, default = limiters.limiter_for_channel("shop"), limiters.limiter_for_channel("")
     named.leave(fill(named)[0])
-    silent = named.enter("10.1.0.1")
+    silent = named.admit_connection("10.1.0.1")
     assert silent is not None
 
     [replica] = fill(default)
@@ -58,12 +58,12 @@ async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connectio
     assert silent.scope.cancel_called
     assert (named.unauthenticated, len(named)) == (0, named.limits.total - 1)
     default.leave(replica)
-    assert named.enter("10.1.0.1") is not None
+    assert named.admit_connection("10.1.0.1") is not None
 
 
 async def test_per_address_connection_limit_applies_across_channel_ports() -> None:
     """Its three quarters apply to the sum too."""
-    limiters = ChannelLimiters(PortLimits.within(1024))
-    fill(limiters.of("shop"), "10.1.0.1")
-    fill(limiters.of(""), "10.1.0.1")
-    assert limiters.of("").enter("10.1.0.2") is not None
+    limiters = ChannelLimiters(PortConnectionLimits.from_open_files_limit(1024))
+    fill(limiters.limiter_for_channel("shop"), "10.1.0.1")
+    fill(limiters.limiter_for_channel(""), "10.1.0.1")
+    assert limiters.limiter_for_channel("").admit_connection("10.1.0.2") is not None

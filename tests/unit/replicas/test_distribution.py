@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 
 from kingbus.replicas.nodes.distribution import ReplicaBalancer, plan_replica_moves
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.source_list import ReplicaFailoverNode
 
 ASKS_SECONDS = 5.0
 """How often a replica asks."""
 
 
-def node(name: str, *replicas: str, leads: bool = False, is_up: bool = True) -> SourceNode:
-    return SourceNode(
+def node(name: str, *replicas: str, leads: bool = False, is_up: bool = True) -> ReplicaFailoverNode:
+    return ReplicaFailoverNode(
         name=name,
         host=name,
         port=3390,
@@ -28,7 +28,7 @@ def node(name: str, *replicas: str, leads: bool = False, is_up: bool = True) -> 
 class Estate:
     """Nodes and their replicas; what a node knows of the others is renewed once a second."""
 
-    def __init__(self, nodes: list[SourceNode], *, asked: int) -> None:
+    def __init__(self, nodes: list[ReplicaFailoverNode], *, asked: int) -> None:
         self.nodes = nodes
         self.places = {replica: each.name for each in nodes for replica in each.replicas or ()}
         self._answering = [ReplicaBalancer() for _ in range(asked)]
@@ -39,7 +39,7 @@ class Estate:
         count = Counter(self.places.values())
         return [count[each.name] for each in self.nodes]
 
-    def _told(self) -> list[SourceNode]:
+    def _told(self) -> list[ReplicaFailoverNode]:
         held: dict[str, list[str]] = {each.name: [] for each in self.nodes}
         for replica, name in self.places.items():
             held[name].append(replica)

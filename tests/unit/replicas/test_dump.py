@@ -11,8 +11,8 @@ import trio.testing
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.relay.relays import Relays
-from kingbus.relay.served_rows import Row
+from kingbus.relay.relays import RelayStateMachine
+from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.replicas.dump import dump
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
@@ -413,15 +413,17 @@ class InterruptedNode(RelayNode):
         super().__init__()
         self.then: list[Callable[[], object]] = []
 
-    def load(self) -> Relays:
-        relay = Relays.load(database=self.database, log=self.log, runner=self._run)
+    def load(self) -> RelayStateMachine:
+        relay = RelayStateMachine.load(database=self.database, log=self.log, runner=self._run)
         relay.default._recent.first = 1 << 60  # so that every row is read by the runner
         return relay
 
     async def _run(self, function: Callable[..., Any], *args: Any) -> Any:
         found = function(*args)
         await trio.lowlevel.checkpoint()
-        is_rows = isinstance(found, list) and all(isinstance(each, Row) for each in found)
+        is_rows = isinstance(found, list) and all(
+            isinstance(each, IndexedBatchMetadata) for each in found
+        )
         if is_rows and len(found) == 1 and self.then:
             self.then.pop()()
         return found
@@ -1204,16 +1206,16 @@ class Plain:
     def __init__(self) -> None:
         self.data = bytearray()
 
-    def free(self) -> memoryview:
+    def get_write_buffer(self) -> memoryview:
         raise AssertionError("the dump bears marks")
 
-    def wrote(self, count: int) -> None:
+    def commit_written_bytes(self, count: int) -> None:
         raise AssertionError("the dump bears marks")
 
     def receive(self, data: memoryview | bytearray | bytes) -> None:
         self.data += data
 
-    def fail(self, error: Exception) -> None:
+    def abort_with_error(self, error: Exception) -> None:
         raise error
 
 
@@ -1223,10 +1225,10 @@ def unmarked(raw: bytes | bytearray) -> tuple[SemiSyncStream, bytearray]:
     stream = SemiSyncStream(plain)
     rest = memoryview(raw)
     while rest:
-        room = stream.free()
+        room = stream.get_write_buffer()
         count = min(len(room), len(rest))
         room[:count] = rest[:count]
-        stream.wrote(count)
+        stream.commit_written_bytes(count)
         rest = rest[count:]
     assert stream.is_active
     return stream, plain.data

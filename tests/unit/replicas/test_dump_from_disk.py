@@ -11,14 +11,14 @@ import trio.testing
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
 from tests.support.disk_node import Attached, DiskNode, dumping, here, until
 from tests.support.relay_logs import binlog, numbered, packets_of
 from tests.support.relay_node import by_gtid, by_position
 
-KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(range(32))))
+KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(range(32))))
 
 
 def hold(node: DiskNode, *, files: int = 3, size: int = 7, bytes_: int = 3000) -> None:
@@ -76,7 +76,10 @@ async def test_dump_decodes_compressed_and_encrypted_entries_instead_of_using_se
     """Nothing of it is sent unread."""
     async with dumping(tmp_path, at_rest=form) as (node, dumper):
         hold(node)
-        assert node.store.at_rest_status().stored_bytes < node.store.at_rest_status().data_bytes
+        assert (
+            node.store.get_encoding_status().stored_bytes
+            < node.store.get_encoding_status().data_bytes
+        )
         for request in (by_position(), by_gtid("a:1-13:17-41:55"), by_position()):
             theirs, ours = await dumped(dumper, request), await here(node, request)
             assert bytes(theirs.raw) == bytes(ours.raw)
@@ -176,7 +179,7 @@ async def test_a_purge_ends_a_dump_of_the_purged_file(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def _stuck(dumper: Dumper) -> AsyncIterator[Attached]:
+async def _stuck(dumper: BinlogDumpRunner) -> AsyncIterator[Attached]:
     """The first buffer went out, and nothing reads: the next is on its way. Waits for the end."""
     replica = Attached(by_gtid(non_blocking=False))
     replica.reads = trio.Event()
@@ -240,7 +243,7 @@ async def test_a_client_that_stops_reading_cannot_delay_the_end_of_its_dump(tmp_
     async with dumping(tmp_path) as (node, dumper):
         hold(node, bytes_=60_000)
         async with _stuck(dumper) as replica:
-            replica.sink.hurry()
+            replica.sink.shorten_send_timeout()
             replica.scope.cancel()
             await replica.ended.wait()
         assert replica.sink.is_broken

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.mysql.programs import refusal
+from kingbus.mysql.programs import backup_program_refusal
 from tests.support.sql.sessions import ask, error
 
 
@@ -13,7 +13,7 @@ def test_backup_tool_identified_by_program_name_gets_an_error_explaining_the_rel
     name: str,
 ) -> None:
     """In one sentence, with where to go instead."""
-    told = refusal({"_client_name": "libmysql", "program_name": name})
+    told = backup_program_refusal({"_client_name": "libmysql", "program_name": name})
 
     assert told is not None
     assert told.code == 1235
@@ -23,8 +23,8 @@ def test_backup_tool_identified_by_program_name_gets_an_error_explaining_the_rel
 @pytest.mark.parametrize("name", ["mysqlbinlog", "mysqld", "mysql", "mysqlsh", "mysqldumpslow", ""])
 def test_binlog_readers_and_interactive_clients_are_not_refused_as_dump_tools(name: str) -> None:
     """Nor people at a prompt."""
-    assert refusal({"program_name": name}) is None
-    assert refusal({}) is None
+    assert backup_program_refusal({"program_name": name}) is None
+    assert backup_program_refusal({}) is None
 
 
 @pytest.mark.parametrize(

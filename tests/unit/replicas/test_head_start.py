@@ -64,7 +64,7 @@ class Scene:
 
 
 def having(coming: str, **more: Any) -> SourceReport:
-    return SourceReport(coming=gtids(coming), clock=NOW, **more)
+    return SourceReport(gtids_still_to_receive=gtids(coming), clock=NOW, **more)
 
 
 def code_of(replica: Replica) -> int | None:

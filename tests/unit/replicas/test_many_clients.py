@@ -1,6 +1,6 @@
 """More clients at the listener for replicas than there is room for."""
 
-from kingbus.net.connection_limits import ConnectionLimiter, Limits
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
 from tests.support.replicas.binlog_server import OK, connect, replica, serving
 
 
@@ -8,7 +8,9 @@ async def test_oldest_unauthenticated_connection_is_evicted_at_the_connection_li
     """Who has said nothing for the longest makes room; who is logged in stays, and then it is
     1040 in the form that a client knows before the greeting.
     """
-    limiter = ConnectionLimiter("replicas", Limits(total=3, each_address=3, unauthenticated=2))
+    limiter = ConnectionLimiter(
+        "replicas", ConnectionLimits(total=3, per_client_address=3, unauthenticated=2)
+    )
     async with serving(limiter=limiter) as server:
         strangers = [await connect(server) for _ in range(5)]
         clients = [await replica(server, uuid="") for _ in range(3)]

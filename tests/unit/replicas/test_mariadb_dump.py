@@ -9,14 +9,18 @@ import trio.testing
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.binlog.mariadb import decode_gtid_list
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    MariadbGtidPosition,
+    make_domain_server_key,
+    split_domain_server_key,
+)
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.relay import gtid_position
 from kingbus.relay.ended_log import PointInTimeLog
 from kingbus.relay.log_end import LogEnd
-from kingbus.relay.served_rows import Row, decode_cached_gtid_set
+from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.shared_sender import SharedSender
@@ -41,7 +45,9 @@ class Feeding:
         self.node = RelayNode()
         wanted = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
         self.node.command(Command(receiver_session=wanted))
-        self._stream = IngestStream(self.node.relay.state.resume_point(), batch_bytes=batch_bytes)
+        self._stream = BinlogStreamParser(
+            self.node.relay.state.resume_point(), batch_bytes=batch_bytes
+        )
         self._packets = packets_of(list(file.sent_from(4)))
         more = len(self._packets) - len(file.events)  # the ROTATE that begins a dump
         self.take(count + more)
@@ -108,10 +114,10 @@ async def test_mariadb_dump_skips_transactions_per_domain_up_to_the_replica_posi
     assert [int.from_bytes(e[27:31], "little") for e in sent] == [7, 7]
 
 
-@pytest.mark.parametrize("until", [{}, {"until": Position.parse("0-1-7")}])
+@pytest.mark.parametrize("until", [{}, {"until": MariadbGtidPosition.parse("0-1-7")}])
 @pytest.mark.parametrize("last", range(1, 8))
 async def test_dump_limited_to_a_recovery_end_point_matches_a_source_ending_there(
-    last: int, until: dict[str, Position]
+    last: int, until: dict[str, MariadbGtidPosition]
 ) -> None:
     """A replica is told the same; a position that comes later is not reached."""
     file = some_of_everything()
@@ -136,17 +142,17 @@ async def test_recovery_view_of_the_log_hides_gtid_domains_that_start_after_the_
     end = LogEnd(ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2"))
     relay = holding(file.insert(3).insert(1, domain=5), batch_bytes=1 << 20).relay
     whole = await relay.find_row(relay.state.files[0], end.position - 1)
-    assert whole is not None and whole.row.end_position == file.position
+    assert whole is not None and whole.batch_row.end_position == file.position
     row = await PointInTimeLog(relay, end).find_row(relay.state.files[0], end.position - 1)
     assert row is not None
-    assert decode_cached_gtid_set(row.row.gtids) == end.executed
+    assert decode_cached_gtid_set(row.batch_row.gtids) == end.executed
 
 
 @pytest.mark.parametrize(("had", "until"), [(0, 3), (2, 3), (2, 7), (3, 3), (5, 2)])
 async def test_a_dump_stops_at_the_replicas_until_position(had: int, until: int) -> None:
     """The last it is sent is a GTID_LIST that says so, and then the dump ends."""
     file = some_of_everything()
-    wanted = Position.parse(f"0-1-{until}")
+    wanted = MariadbGtidPosition.parse(f"0-1-{until}")
     request = at(f"0-1-{had}" if had else "", until=wanted, non_blocking=False)
     replica = await holding(file).dump(request)
     assert replica.finished
@@ -166,7 +172,7 @@ async def test_dump_with_an_until_position_sends_the_last_transaction_completely
     wanted = [event.event for event in file.events[1:]]
     for number in range(3, 3 + more):
         file.insert(number)
-    request = at("", until=Position.parse("0-1-2"), non_blocking=False)
+    request = at("", until=MariadbGtidPosition.parse("0-1-2"), non_blocking=False)
     replica = await holding(file).dump(request)
     assert replica.finished
     assert replica.stored[1:-1] == wanted
@@ -237,12 +243,12 @@ async def test_binlog_gtid_pos_is_computed_for_every_binlog_position(
         for event in file.events:
             assert await gtid_position.find_gtid_position_before(
                 node.relay, row, event.start
-            ) == Position(had)
+            ) == MariadbGtidPosition(had)
             if event.gtid is not None:
                 domain, server = split_domain_server_key(event.gtid[0])
                 had[domain] = server, event.gtid[2]
         at_end = await gtid_position.find_gtid_position_before(node.relay, row, file.position)
-        assert at_end == Position(had)
+        assert at_end == MariadbGtidPosition(had)
         assert (
             await gtid_position.find_gtid_position_before(node.relay, row, file.position - 1)
             is None
@@ -280,7 +286,7 @@ async def test_the_position_in_a_domain_is_validated_when_the_domain_first_appea
     assert text in refusal and bool(text) == bool(refusal)
     gtids = [event for event in replica.stored if event[4] == EventType.GTID_MARIADB]
     domains = [int.from_bytes(event[27:31], "little") for event in gtids]
-    had_of_it = Position.parse(had).last[5][1]
+    had_of_it = MariadbGtidPosition.parse(had).last[5][1]
     assert domains == [0, 0] + [5] * (3 - had_of_it) if not text else set(domains) == {0}
     again = (await feed.node.dump(request)).refusal if text else None
     assert bool(again) == bool(text)
@@ -294,7 +300,7 @@ async def test_a_replica_waits_for_a_domain_that_only_the_source_has(
     feed = Feeding(file, count)
 
     async def ask() -> SourceReport:
-        return SourceReport(coming=GtidSet.parse("5-1-3"))
+        return SourceReport(gtids_still_to_receive=GtidSet.parse("5-1-3"))
 
     reports = SourceReports(ask)
     options = {"catch_up": Cluster(feed.node), "reports": reports}
@@ -339,7 +345,7 @@ async def test_an_until_position_before_the_start_position_ends_the_dump_at_once
 ) -> None:
     """However far the replica is in that domain."""
     file = MariaDBFile().begin().insert(1).insert(2).insert(1, domain=3)
-    request = at("0-1-9,3-1-1", until=Position.parse(until), non_blocking=False)
+    request = at("0-1-9,3-1-1", until=MariadbGtidPosition.parse(until), non_blocking=False)
     assert await sent_numbers(holding(file), request) == ([], "")
 
 
@@ -351,7 +357,7 @@ async def test_replicas_need_no_position_in_a_domain_that_the_source_deleted(lis
         first.insert(number, domain=7)
     first.rotate("mdb-bin.000002")
     gtids = GtidSet()
-    for domain, (server, last) in Position.parse(listed).last.items():
+    for domain, (server, last) in MariadbGtidPosition.parse(listed).last.items():
         gtids.add(make_domain_server_key(domain, server), "", 1, last)
     second = some_of_everything("mdb-bin.000002", first=8, gtids=gtids)
     node = holding(first, second)
@@ -476,4 +482,7 @@ def test_sendfile_is_used_only_if_the_replica_supports_every_event_type_in_the_b
         assert isinstance(begin, DumpStart)
         session.open(begin, file.events[0].event)
         session.position = row.start_position
-        assert session.is_whole(Row(index, row), 0, state.files[0]) is is_whole
+        assert (
+            session.can_send_row_unchanged(IndexedBatchMetadata(index, row), 0, state.files[0])
+            is is_whole
+        )

@@ -8,11 +8,11 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.archive.keep_policy import RetentionLimits, outdated
+from kingbus.archive.keep_policy import RetentionLimits, select_files_to_delete
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb import MariaDBGtid
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     Command,
@@ -23,9 +23,9 @@ from kingbus.pb.command_pb2 import (
 from kingbus.recovery.plan import PlanError, plan_recovery
 from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.search.ends import LogEndNotFoundError, find_recovery_end
-from kingbus.servers.wire.commands import by_gtid, mariadb_start_gtid_position
+from kingbus.servers.wire.commands import mariadb_start_gtid_position, to_gtid_resume_point
 from kingbus.state.backups import Backup
-from kingbus.state.command import OUT_OF_ORDER_GTIDS_VERSION, decode
+from kingbus.state.command import MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS, decode
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import dumps_of
 from tests.support.archived_node import ArchivedNode
@@ -51,8 +51,8 @@ def files_of(*log: Gtid | None) -> list[MariaDBFile]:
     return files
 
 
-def position(log: list[Gtid]) -> Position:
-    return Position({domain: (server, number) for domain, server, number in log})
+def position(log: list[Gtid]) -> MariadbGtidPosition:
+    return MariadbGtidPosition({domain: (server, number) for domain, server, number in log})
 
 
 def sent(replica: Replica) -> list[Gtid]:
@@ -105,7 +105,9 @@ def test_a_position_is_a_place_in_the_log(
         node.restart()
         state = node.relay.state
         assert (state.mariadb_position, state.digest()) == (position(gtids), digest)
-        assert mariadb_start_gtid_position(by_gtid(state.resume_point())) == str(position(gtids))
+        assert mariadb_start_gtid_position(to_gtid_resume_point(state.resume_point())) == str(
+            position(gtids)
+        )
         assert sent(await node.dump(request)) == wanted
         count = 0
         for row, file in zip(state.files, files, strict=True):
@@ -180,7 +182,7 @@ async def test_archive_retention_keeps_binlogs_a_backup_needs_despite_out_of_ord
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
         backups = [Backup(GtidSet.parse(backup), 0)]
-        found = outdated(
+        found = select_files_to_delete(
             archive.catalogue.files(), RetentionLimits(size=0), first_held=9, backups=backups, now=0
         )
         assert len(found) == free, backup
@@ -206,11 +208,13 @@ def test_only_out_of_order_mariadb_gtids_require_the_newer_raft_command_version(
     rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
     for node, is_new in ((rising, False), (fallen, True)):
         needed = max(decode(entry.data)[0].version for entry in node.log.entries)
-        assert (needed >= OUT_OF_ORDER_GTIDS_VERSION) == is_new
-        assert (node.relay.state.to_record().version >= OUT_OF_ORDER_GTIDS_VERSION) == is_new
-    assert rising.relay.state.resume_point().may_fall
+        assert (needed >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS) == is_new
+        assert (
+            node.relay.state.to_record().version >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
+        ) == is_new
+    assert rising.relay.state.resume_point().allows_out_of_order_sequences
     rising.command(Command(member_attributes=MemberAttributes(member_id=2, command_version=10)))
-    assert not rising.relay.state.resume_point().may_fall
+    assert not rising.relay.state.resume_point().allows_out_of_order_sequences
 
 
 async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_source() -> None:
@@ -219,10 +223,16 @@ async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_
     stray = GtidSet.parse("0-1-11..11")
     choice = SourceChoice(number=1, address="b:3306", reason="failover", given_up=stray.encode())
     node.command(Command(source_choice=choice))
-    assert mariadb_start_gtid_position(by_gtid(node.relay.state.resume_point())) == "0-1-10"
+    assert (
+        mariadb_start_gtid_position(to_gtid_resume_point(node.relay.state.resume_point()))
+        == "0-1-10"
+    )
     node = holding(*files_of((0, 1, 10), (0, 1, 11), (0, 2, 11)))
     node.command(Command(source_choice=choice))
-    assert mariadb_start_gtid_position(by_gtid(node.relay.state.resume_point())) == "0-2-11"
+    assert (
+        mariadb_start_gtid_position(to_gtid_resume_point(node.relay.state.resume_point()))
+        == "0-2-11"
+    )
     assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
 
 

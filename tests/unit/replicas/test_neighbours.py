@@ -25,13 +25,13 @@ class Door:
     replicas: list[str] = field(default_factory=list)
     others: bool = True
 
-    def attached(self) -> list[str]:
+    def attached_replica_ids(self) -> list[str]:
         return list(self.replicas)
 
     def has_movable_replicas(self) -> bool:
         return bool(self.replicas)
 
-    def can_send_away(self) -> bool:
+    def other_node_accepts_replicas(self) -> bool:
         return self.others
 
 
@@ -158,7 +158,7 @@ async def test_closing_listener_announces_draining_and_waits_for_replicas_to_mov
             await trio.sleep(0.1)
             assert other.is_leaving(1, 0)
             assert not other.is_leaving(1, 3)
-            leaving.stay(0)
+            leaving.cancel_leaving_announcement(0)
             await trio.sleep(0.1)
             assert not other.is_leaving(1, 0)
 

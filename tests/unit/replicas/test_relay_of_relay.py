@@ -4,7 +4,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.binlog.ingest import IngestStream
+from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.server.served_properties import derive_server_uuid
 from kingbus.state.command import encode
@@ -42,7 +42,7 @@ def pull(upstream: RelayNode, relay: RelayNode, data: st.DataObject, *, whole: b
     replica: Replica = trio.run(upstream.dump, request)
     assert replica.refusal is None
     raw = bytes(replica.raw)
-    stream = IngestStream(point, batch_bytes=data.draw(st.sampled_from((64, 300, 1 << 20))))
+    stream = BinlogStreamParser(point, batch_bytes=data.draw(st.sampled_from((64, 300, 1 << 20))))
     end = len(raw) if whole else data.draw(st.integers(0, len(raw)))
     lost_after = None if whole else data.draw(st.none() | st.integers(0, 5))
     at, proposed = 0, 0
@@ -102,7 +102,7 @@ def test_chained_relay_batch_command_carries_the_upstream_packets_unchanged() ->
     request = DumpRequest(
         kind="gtid", gtid_set=point.executed.copy(), non_blocking=True, checksum="CRC32"
     )
-    stream = IngestStream(point)
+    stream = BinlogStreamParser(point)
     stream.receive(bytes(trio.run(feed.node.dump, request).raw))
     (batch,) = stream.take(idle=True)
 

@@ -9,7 +9,7 @@ import trio.testing
 from kingbus.mysql.programs import is_server
 from kingbus.replicas.connections import ConnectionRegistry, RunningDump
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.sql.replica_status import ReceiverRow
+from kingbus.sql.replica_status import ReplicaStatusValues
 from tests.support.relay_logs import SERVER_ID, UUID_A, UUID_B, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 from tests.support.replicas.served_properties import MemorySource
@@ -129,8 +129,10 @@ class Identity:
     def __init__(self, state: str) -> None:
         self._state = state
 
-    async def receiver(self) -> ReceiverRow:
-        return ReceiverRow(state=self._state, host="db1", port=3306, user="r", source_uuid=A)
+    async def receiver(self) -> ReplicaStatusValues:
+        return ReplicaStatusValues(
+            state=self._state, host="db1", port=3306, user="r", source_uuid=A
+        )
 
 
 @pytest.mark.parametrize(("state", "is_served"), [("running", False), ("connecting", True)])
@@ -174,4 +176,4 @@ def test_binlog_client_with_the_sources_server_id_is_not_mistaken_for_the_source
     dump = RunningDump(request=request, progress=DumpProgress(file="binlog.000001"))
     connections.begin_dump(connections.add("10.0.0.1", 5000), dump)
 
-    assert list(connections.reading()) == [(name, "binlog.000001")]
+    assert list(connections.iter_replica_files()) == [(name, "binlog.000001")]

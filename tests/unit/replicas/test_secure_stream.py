@@ -59,10 +59,10 @@ async def test_tls_sink_sends_a_small_buffer_without_yielding_to_the_event_loop(
 ) -> None:
     """Without a turn of the event loop, and the client can read all of it."""
     async with connected(version) as (sink, client):
-        assert sink.sends_at_once
+        assert sink.can_send_nowait
         assert sink.connection is None, "it would leave in the clear"
         for _ in range(3):
-            assert sink.send_at_once(b"packets")
+            assert sink.send_nowait(b"packets")
         assert await read(client, 21) == b"packets" * 3
         await client.send_all(b"answer")
         assert await sink._stream.receive_some() == b"answer"
@@ -75,13 +75,13 @@ async def test_bytes_that_do_not_fit_a_full_socket_are_sent_later_in_order(
     """A record that has left in part is finished before the next one, small or large."""
     async with connected(version) as (sink, client):
         sent = 0
-        while sink.send_at_once(SMALL):
+        while sink.send_nowait(SMALL):
             sent += 1
         assert sink.is_broken, "half a packet has left"
         async with trio.open_nursery() as nursery:
 
             async def rest() -> None:
-                await sink.send_rest()
+                await sink.send_remaining_bytes()
                 await sink.send(SMALL * 30)
                 await sink.send(b"end")
 
@@ -164,7 +164,7 @@ async def test_tls_send_to_a_disconnected_client_raises_and_marks_the_sink_broke
     """The rest of the buffer tells."""
     async with connected(ssl.TLSVersion.TLSv1_3) as (sink, client):
         await client.aclose()
-        assert not sink.send_at_once(SMALL)
+        assert not sink.send_nowait(SMALL)
         with pytest.raises(trio.BrokenResourceError):
-            await sink.send_rest()
+            await sink.send_remaining_bytes()
         assert sink.is_broken

@@ -105,7 +105,7 @@ async def test_recovery_user_sees_binlog_list_gtid_sets_and_events_end_at_the_re
     at = second.events[5].end  # the fourth transaction
     end = LogEnd(ordinal=2, file=second.name, position=at, executed=gtids("a:1-4"))
     live = properties_of(node)
-    properties = live.as_of(end)
+    properties = live.as_of_recovery_end(end)
     assert properties.gtid_executed() == str(gtids("a:1-4"))
     assert properties.gtid_purged() == ""
     assert properties.visible_position() == (second.name, at)

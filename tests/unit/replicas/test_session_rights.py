@@ -11,7 +11,7 @@ from kingbus.accounts.hosts import parse_account_host
 from kingbus.accounts.users import ServerUser, new_user, user_from_stored_record
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.security.certificate_files import read_certificate_and_key
-from kingbus.security.requirement import Requirement
+from kingbus.security.requirement import AccountTlsRequirement
 from kingbus.security.revocations import Revocations
 from tests.support.certificates import certificate
 from tests.support.issued import authority_file, issue, issue_to_client
@@ -107,10 +107,12 @@ async def test_revoking_a_certificate_ends_the_sessions_that_used_it(tmp_path: P
         (dumping, _), (idle, _) = [await login(server, user) for user in ("repl", "reader")]
         await begin_dump(dumping)
         assert [each.tls for each in server.replicas()] == ["TLSv1.3"]
-        assert list(server.connections.certificates()) == [(int(until.timestamp()), "127.0.0.1")]
-        server.revoke(Revocations(times={"other": int(time.time())}))
+        assert list(server.connections.iter_certificate_expiries()) == [
+            (int(until.timestamp()), "127.0.0.1")
+        ]
+        server.set_revoked_certificates(Revocations(times={"other": int(time.time())}))
         assert await idle.execute("SET @a = 1") == OK
-        server.revoke(Revocations(times={"app": int(time.time())}))
+        server.set_revoked_certificates(Revocations(times={"app": int(time.time())}))
         assert (await dumping.error()).code == 1045
         late, refusal = await login(server, "reader")
         for answer in (refusal, await idle.execute("SET @a = 1")):
@@ -126,7 +128,7 @@ async def test_the_account_with_the_most_specific_host_applies(tmp_path: Path) -
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate_file, key_file)
     loopback = replace(
-        READER, host=parse_account_host("127.0.0.%"), require=Requirement(kind="ANY")
+        READER, host=parse_account_host("127.0.0.%"), require=AccountTlsRequirement(kind="ANY")
     )
     users = [
         user_from_stored_record(new_user("reader", "other", ())),
@@ -139,8 +141,8 @@ async def test_the_account_with_the_most_specific_host_applies(tmp_path: Path) -
             await client.start_tls(ssl.create_default_context(cafile=str(certificate_file)))
             assert await client.login("reader", PASSWORD) == OK
             (connection,) = server.connections
-            assert connection.login is not None
-            assert connection.login.key == "reader\x00127.0.0.%"
+            assert connection.account_at_login is not None
+            assert connection.account_at_login.key == "reader\x00127.0.0.%"
         for password in (PASSWORD, "other"):
             async with await connect(server) as client:
                 assert (await client.login("reader", password))[:3] == b"\xff\x15\x04"

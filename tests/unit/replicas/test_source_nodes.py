@@ -19,7 +19,7 @@ from kingbus.replicas.nodes.source_nodes import (
     iter_listener_addresses,
     source_nodes,
 )
-from kingbus.sql.source_list import SourceNode, build_group_member_rows
+from kingbus.sql.source_list import ReplicaFailoverNode, build_group_member_rows
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.peer import PeerFacts
 
@@ -42,7 +42,7 @@ def seen_by_n1(
     isolation: IsolationPolicy,
     *,
     ended: int = 0,
-) -> dict[str, SourceNode]:
+) -> dict[str, ReplicaFailoverNode]:
     peers = {
         member: PeerStatus(
             progress=None,
@@ -99,7 +99,7 @@ async def test_each_node_reports_whether_it_reaches_a_majority() -> None:
     isolation = IsolationPolicy(lambda: now)
     connected: set[int] = set()
 
-    def nodes() -> dict[str, SourceNode]:
+    def nodes() -> dict[str, ReplicaFailoverNode]:
         return seen_by_n1(state, connected, neighbours, isolation)
 
     neighbours = ReplicaLocations(
@@ -141,9 +141,11 @@ async def test_replicas_are_redirected_from_an_unhealthy_node_only_to_a_healthy_
 
     async def taking(*, is_other_stuck: bool) -> list[str]:
         own = MemberReport.decode(
-            await neighbours.handle_call(N2, MemberReport(is_stuck=is_other_stuck).encode())
+            await neighbours.handle_call(
+                N2, MemberReport(cannot_store_transactions=is_other_stuck).encode()
+            )
         )
-        assert own.is_stuck == neighbours.is_stuck(N1)
+        assert own.cannot_store_transactions == neighbours.is_stuck(N1)
         nodes = seen_by_n1(state, {N2, N3}, neighbours, IsolationPolicy(float))
         return [name for name, node in nodes.items() if node.accepts_new_replicas]
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kingbus.replicas.proxy.source_statements import rewritten
+from kingbus.replicas.proxy.source_statements import rewrite_statement_for_source
 
 
 def words(sql: bytes) -> bytes:
-    found = rewritten(
+    found = rewrite_statement_for_source(
         sql, variable=lambda _: "V", source_names={"a.102000001": "a.000001"}, may_replicate=True
     )
     return b" ".join(found.split())

@@ -69,7 +69,7 @@ async def test_packet_header_and_body_share_one_send_deadline_during_shutdown(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(send_packet)
         await trio.testing.wait_all_tasks_blocked()
-        sink.hurry()
+        sink.shorten_send_timeout()
         assert await theirs.receive_some() == b"head"
 
     assert trio.current_time() - before == pytest.approx(FINISH_SECONDS_MAX)
@@ -258,7 +258,7 @@ async def test_sendfile_to_a_non_reading_client_times_out_and_marks_the_sink_bro
 
         nursery.start_soon(send)
         await pair.read(1)
-        pair.sink.hurry()
+        pair.sink.shorten_send_timeout()
     assert pair.sink.is_broken
     assert not packets.open_now
 

@@ -10,10 +10,10 @@ from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.protocols import Channel
 from kingbus.retention.purger import DISK_POLL_SECONDS, IDLE_CHECK_SECONDS
-from kingbus.state.changes import VisibleEnd
+from kingbus.state.changes import ReadableBinlogEnd
 from kingbus.state.command import decode
 from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import Policy
+from kingbus.state.retention import RetentionPolicy
 from tests.support.channel_node import ChannelNode, add_channel
 from tests.support.relay.purger import UNLIMITED, Rig, look, running
 from tests.support.relay_logs import BinlogFile, binlog, packets_of
@@ -41,10 +41,10 @@ class HeldChannel:
     def end_dumps_in_purged_files(self) -> None:
         pass
 
-    async def wait_for_new_events(self, visible: VisibleEnd, /) -> None:
+    async def wait_for_new_events(self, visible: ReadableBinlogEnd, /) -> None:
         await self.node.relay.wait_for_new_events(visible)
 
-    async def description(self, _file: FileRow, /) -> bytes:
+    async def read_format_description(self, _file: FileRow, /) -> bytes:
         await trio.lowlevel.checkpoint()
         return b"described"
 
@@ -55,7 +55,9 @@ class SharedLog(Rig):
     `goes_on`: the named one has its last transaction at the end of the log.
     """
 
-    def __init__(self, *, goes_on: bool, size: int = 10, policy: Policy = UNLIMITED) -> None:
+    def __init__(
+        self, *, goes_on: bool, size: int = 10, policy: RetentionPolicy = UNLIMITED
+    ) -> None:
         super().__init__(policy=policy)
         held = self.node.held
         self.named = add_channel(held, "quiet")
@@ -91,7 +93,7 @@ async def test_idle_channel_does_not_block_purging_the_shared_raft_log(autojump_
     rig = SharedLog(goes_on=False)
     executed = rig.named.relay.state.executed.copy()
     rig.reserve_for(30)
-    wanted = rig.disk.usage().first_needed()
+    wanted = rig.disk.usage().oldest_index_that_fits()
     assert rig.row.first_index < wanted
     async with running(rig):
         await rig.until(lambda: rig.first_needed() >= wanted)
@@ -111,7 +113,7 @@ async def test_low_traffic_channel_does_not_block_purging_the_shared_raft_log(
     """It holds little of what may stay; a batch that comes later is held."""
     rig = SharedLog(goes_on=True)
     rig.reserve_for(60)
-    while rig.disk.usage().first_needed() <= rig.row.first_index:
+    while rig.disk.usage().oldest_index_that_fits() <= rig.row.first_index:
         rig.node.held.session()
     async with running(rig):
         await rig.until(lambda: rig.row.cut_position > 0)
@@ -142,7 +144,7 @@ async def test_a_channels_files_are_purged_according_to_its_own_replicas_only(
     autojump_clock,
 ) -> None:
     """Age purges a channel's files once its own replicas have read them, whoever reads others."""
-    rig = SharedLog(goes_on=True, policy=Policy(keep_seconds=10))
+    rig = SharedLog(goes_on=True, policy=RetentionPolicy(file_age_seconds_max=10))
     rig.named.hold(binlog(2, range(5, 7)))
     rig.attached = [("x", rig.files[0])]
     rig.channel.readers = [("y", "binlog.000001")]
@@ -189,7 +191,7 @@ async def test_purging_a_low_traffic_channel_keeps_its_newest_events(autojump_cl
         kept = [row.index for row in await rig.named.relay.read_rows(0, 100)]
         assert kept
         assert kept[-1] == state.visible.index
-        assert rig.row.first_index >= rig.disk.usage().first_needed()
+        assert rig.row.first_index >= rig.disk.usage().oldest_index_that_fits()
         assert state.purged != state.executed
 
 
@@ -206,7 +208,7 @@ async def test_open_binlog_of_an_idle_channel_is_purged_again_whenever_space_is_
         for number in range(9, 39):
             rig.node.held.session()
             rig.node.held.hold(binlog(number, range(4 * number - 3, 4 * number + 1)), size=6)
-            wanted = rig.disk.usage().first_needed()
+            wanted = rig.disk.usage().oldest_index_that_fits()
             await rig.until(lambda wanted=wanted: rig.first_needed() >= wanted)
     commands = [decode(each.data)[0] for each in rig.node.held.log.entries]
     cuts = [each for each in commands if each.purge.channel and each.purge.description]
@@ -239,7 +241,7 @@ async def test_an_unfinished_transaction_does_not_block_purging_the_log(
     assert state.in_transaction
     executed = state.executed.copy()
     rig.reserve_for(60 if goes_on else 10)
-    wanted = rig.disk.usage().first_needed()
+    wanted = rig.disk.usage().oldest_index_that_fits()
     assert (state.files[-1].last_index >= wanted) is goes_on
     async with running(rig):
         await rig.until(lambda: rig.row.first_index >= wanted)
@@ -258,7 +260,7 @@ async def test_purge_cannot_free_log_space_behind_another_channels_oversized_act
     may be at all, whatever files others hold behind it; not where a cut makes room."""
     rig = SharedLog(goes_on=True, size=5000)
     rig.reserve_for(73)
-    assert rig.row.first_index < rig.disk.usage().first_needed() <= rig.index_of(5)
+    assert rig.row.first_index < rig.disk.usage().oldest_index_that_fits() <= rig.index_of(5)
     async with running(rig):
         await rig.until(lambda: rig.files == rig.all[4:])
         assert rig.purger.has_nothing_left_to_purge

@@ -11,9 +11,9 @@ from kingbus.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, User
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.purger import UnknownFileError
 from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
-from kingbus.state.command import FILE_NAME_RANGES_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
 from kingbus.state.contents import LISTED_FILE_NAMES_MAX
-from kingbus.state.retention import Policy
+from kingbus.state.retention import RetentionPolicy
 from tests.support.relay.purger import (
     Answer,
     Rig,
@@ -50,7 +50,7 @@ async def test_binlog_name_list_is_compacted_only_once_all_members_support_it(
     for number in range(LISTED_FILE_NAMES_MAX):
         rig.node.state.names_used.add(f"other.{number:06}", 1)
     async with running(rig):
-        for version in (FILE_NAME_RANGES_VERSION - 1, FILE_NAME_RANGES_VERSION):
+        for version in (MIN_VERSION_FOR_FILE_NAME_RANGES - 1, MIN_VERSION_FOR_FILE_NAME_RANGES):
             await look()
             assert not rig.node.state.packs_names
             attributes = MemberAttributes(member_id=SECOND, command_version=version)
@@ -128,7 +128,10 @@ async def test_purge_ignores_a_member_that_sends_an_invalid_reply(autojump_clock
 
 async def test_purging_by_age_waits_for_the_replicas_of_all_members(autojump_clock) -> None:
     """One attached here, one seen on another member a while ago; each as long as it counts."""
-    rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
+    rig = Rig(
+        policy=RetentionPolicy(file_age_seconds_max=60, absent_replica_wait_seconds=3600),
+        others=(SECOND,),
+    )
     rig.now = LATER
     rig.attached = [("here", rig.all[2])]
     rig.members.says(SECOND, replicas=[["there", rig.index_of(2), 3500.0]])
@@ -145,7 +148,10 @@ async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(
     autojump_clock,
 ) -> None:
     """On every member. One that is attached cannot be forgotten, nor one that nobody knows."""
-    rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
+    rig = Rig(
+        policy=RetentionPolicy(file_age_seconds_max=60, absent_replica_wait_seconds=3600),
+        others=(SECOND,),
+    )
     rig.now = LATER
     rig.attached = [("here", rig.all[2])]
     rig.members.says(SECOND, replicas=[["there", rig.index_of(2), 60.0]])
@@ -161,7 +167,10 @@ async def test_purge_by_age_does_not_wait_for_a_replica_the_operator_removed(
 
 
 async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autojump_clock) -> None:
-    rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
+    rig = Rig(
+        policy=RetentionPolicy(file_age_seconds_max=60, absent_replica_wait_seconds=3600),
+        others=(SECOND,),
+    )
     rig.now = LATER
     promoted = [rig.node.state.source.source_uuid, rig.index_of(2), 60.0]
     rig.members.says(SECOND, replicas=[promoted, ["there", rig.index_of(3), 60.0]])
@@ -211,8 +220,8 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
     rig.members.says(SECOND, replicas=[gone, archive, ["new", rig.index_of(4), 60.0]])
     for wanted in (rig.all[3], LATER):
         (lost,) = await rig.purger.would_cut_off(wanted)
-        assert (lost.need.replica, lost.need.host) == ("gone", "db7")
-        assert lost.bytes_left > 0
+        assert (lost.retention_need.replica, lost.retention_need.host) == ("gone", "db7")
+        assert lost.bytes_until_file_purged > 0
     assert await rig.purger.would_cut_off(rig.all[1]) == []
     with pytest.raises(UnknownFileError):
         await rig.purger.would_cut_off("binlog.999999")
@@ -223,7 +232,7 @@ async def test_active_recovery_protects_binlogs_up_to_its_target_from_age_and_ma
     autojump_clock,
 ) -> None:
     """By age and by hand, until it is gone; but room is made all the same."""
-    rig = Rig(policy=Policy(keep_seconds=60))
+    rig = Rig(policy=RetentionPolicy(file_age_seconds_max=60))
     rig.now = LATER
     user = User(name="r", end=LogEnd(file=2, position=99))
     rig.node.held.command(Command(user_changes=UserChanges(users=[user])))
@@ -343,7 +352,12 @@ async def test_replicas_whose_dump_was_refused_stay_in_the_replica_list() -> Non
         ReplicaDisconnect(replica="old", host="h", file="", refusal="purged", is_server=True),
     ]
     assert [
-        (each.need.replica, each.need.refusal, each.is_cut_off) for each in rig.purger.seen()
+        (
+            each.retention_need.replica,
+            each.retention_need.dump_refusal_reason,
+            each.needs_purged_file,
+        )
+        for each in rig.purger.seen()
     ] == [
         ("known", "other", False),
         ("new", "ahead", False),
@@ -363,9 +377,10 @@ async def test_refused_old_source_is_listed_as_a_replica_only_after_the_failover
 
     rig.node.held.session(epoch=2, uuid=bytes(range(16)))
 
-    assert [(each.need.replica, each.need.refusal) for each in rig.purger.seen()] == [
-        (old, "other")
-    ]
+    assert [
+        (each.retention_need.replica, each.retention_need.dump_refusal_reason)
+        for each in rig.purger.seen()
+    ] == [(old, "other")]
 
 
 async def test_follower_notifies_other_members_once_when_a_replica_disconnects(

@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.retention.replica_needs import (
     TRACKED_REPLICAS_MAX,
-    ReplicaNeeds,
+    ReplicaPositionTable,
     decode_needs,
     encode_needs,
 )
@@ -18,35 +18,35 @@ class Clock:
         return self.now
 
 
-def indexes(table: ReplicaNeeds) -> dict[str, int]:
-    return {need.replica: need.index for need in table.all()}
+def indexes(table: ReplicaPositionTable) -> dict[str, int]:
+    return {need.replica: need.index for need in table.list_unforgotten_replicas()}
 
 
 def test_merging_replica_positions_keeps_the_most_recently_seen_position() -> None:
     """It does not matter which node it is from, nor in which order they arrive."""
     clock = Clock()
-    here = ReplicaNeeds(clock)
-    here.see("a", 10)
+    here = ReplicaPositionTable(clock)
+    here.record_attached_replica("a", 10)
     clock.now += 20
     here.merge([ReplicaRetentionNeed(replica="a", index=5, seen_seconds_ago=30)])
     assert indexes(here) == {"a": 10}
     here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=3)])
     assert indexes(here) == {"a": 15}
-    assert here.all()[0].seen_seconds_ago == 3
+    assert here.list_unforgotten_replicas()[0].seen_seconds_ago == 3
 
 
 def test_replica_positions_exchanged_between_nodes_keep_their_last_seen_age() -> None:
     """A table that comes back from another node adds nothing, and its entries keep aging."""
     clock = Clock()
-    here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
-    here.see("a", 10)
+    here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
+    here.record_attached_replica("a", 10)
     for _ in range(5):
         clock.now += 10
-        there.merge(decode_needs(encode_needs(here.all())))
-        here.merge(decode_needs(encode_needs(there.all())))
+        there.merge(decode_needs(encode_needs(here.list_unforgotten_replicas())))
+        here.merge(decode_needs(encode_needs(there.list_unforgotten_replicas())))
     assert (
-        here.all()
-        == there.all()
+        here.list_unforgotten_replicas()
+        == there.list_unforgotten_replicas()
         == [ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=50)]
     )
 
@@ -54,76 +54,82 @@ def test_replica_positions_exchanged_between_nodes_keep_their_last_seen_age() ->
 def test_replica_forget_removes_the_replica_from_retention_tracking_on_all_nodes() -> None:
     """Until it comes back. The other node still had it."""
     clock = Clock()
-    here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
-    here.see("a", 10, 3, "db7")
-    there.merge(here.all())
+    here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
+    here.record_attached_replica("a", 10, 3, "db7")
+    there.merge(here.list_unforgotten_replicas())
     clock.now += 20
     here.forget_replica("a", 15, 3)
-    here.merge(decode_needs(encode_needs(there.table())))
-    there.merge(decode_needs(encode_needs(here.table())))
-    assert here.all() == there.all() == []
+    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
+    there.merge(decode_needs(encode_needs(here.list_all_replicas())))
+    assert here.list_unforgotten_replicas() == there.list_unforgotten_replicas() == []
     here.merge([ReplicaRetentionNeed(replica="a", index=15, seen_seconds_ago=0, channel=3)])
-    assert here.all() == [], "an earlier version does not know the mark"
+    assert here.list_unforgotten_replicas() == [], "an earlier version does not know the mark"
     clock.now += 11
-    there.see("a", 20, 3, "db7")
-    here.merge(decode_needs(encode_needs(there.table())))
+    there.record_attached_replica("a", 20, 3, "db7")
+    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
     assert indexes(here) == {"a": 20}
 
 
 def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     clock = Clock()
-    here, there = ReplicaNeeds(clock), ReplicaNeeds(clock)
-    there.see("a", 10)
-    here.merge(there.all())
+    here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
+    there.record_attached_replica("a", 10)
+    here.merge(there.list_unforgotten_replicas())
     clock.now += 3
     here.record_departure(
-        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=3.1, refusal="ahead")
+        ReplicaRetentionNeed(
+            replica="a", index=10, seen_seconds_ago=3.1, dump_refusal_reason="ahead"
+        )
     )
     there.record_departure(ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=3))
-    there.merge(decode_needs(encode_needs(here.table())))
+    there.merge(decode_needs(encode_needs(here.list_all_replicas())))
     here.merge(decode_needs([["a", 10, 1.0]]))  # an earlier version does not know the mark
-    assert here.all()[0].refusal == there.all()[0].refusal == "ahead"
-    clock.now += 11
-    there.see("a", 20)
-    there.record_departure(
-        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=4, refusal="ahead")
-    )
-    here.merge(decode_needs(encode_needs(there.table())))
     assert (
-        here.all()
-        == there.all()
+        here.list_unforgotten_replicas()[0].dump_refusal_reason
+        == there.list_unforgotten_replicas()[0].dump_refusal_reason
+        == "ahead"
+    )
+    clock.now += 11
+    there.record_attached_replica("a", 20)
+    there.record_departure(
+        ReplicaRetentionNeed(replica="a", index=10, seen_seconds_ago=4, dump_refusal_reason="ahead")
+    )
+    here.merge(decode_needs(encode_needs(there.list_all_replicas())))
+    assert (
+        here.list_unforgotten_replicas()
+        == there.list_unforgotten_replicas()
         == [ReplicaRetentionNeed(replica="a", index=20, seen_seconds_ago=0)]
     )
-    assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].refusal == "other"
+    assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].dump_refusal_reason == "other"
 
 
 def test_replica_entries_expire_by_age_channel_removal_or_table_limit() -> None:
     """After the given time, or earlier if its channel is removed or there are too many."""
     clock = Clock()
-    table = ReplicaNeeds(clock)
-    table.see("old", 1)
+    table = ReplicaPositionTable(clock)
+    table.record_attached_replica("old", 1)
     clock.now += 100
-    table.see("new", 2)
-    table.see("of a removed channel", 2, 5)
-    table.forget(unseen_seconds=99, channels={0})
+    table.record_attached_replica("new", 2)
+    table.record_attached_replica("of a removed channel", 2, 5)
+    table.drop_stale_replicas(unseen_seconds=99, channels={0})
     assert indexes(table) == {"new": 2}
     clock.now += 1
     for number in range(TRACKED_REPLICAS_MAX):
-        table.see(f"made-up-{number}", 2)
-    assert len(table.all()) == TRACKED_REPLICAS_MAX
+        table.record_attached_replica(f"made-up-{number}", 2)
+    assert len(table.list_unforgotten_replicas()) == TRACKED_REPLICAS_MAX
     assert "new" not in indexes(table)
 
 
 def test_a_full_replica_table_still_keeps_the_replica_that_is_furthest_behind() -> None:
     """With more replicas than the table has room for, each file keeps one that reads it."""
     clock = Clock()
-    table = ReplicaNeeds(clock)
-    table.see("behind", 1)
-    table.see("of another channel", 2, 5)
+    table = ReplicaPositionTable(clock)
+    table.record_attached_replica("behind", 1)
+    table.record_attached_replica("of another channel", 2, 5)
     clock.now += 1
     for number in range(3 * TRACKED_REPLICAS_MAX):
-        table.see(f"replica-{number}", 3)
-    assert len(table.all()) == TRACKED_REPLICAS_MAX
+        table.record_attached_replica(f"replica-{number}", 3)
+    assert len(table.list_unforgotten_replicas()) == TRACKED_REPLICAS_MAX
     assert {"behind": 1, "of another channel": 2}.items() <= indexes(table).items()
 
 

@@ -9,7 +9,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.table_map import decompress_mariadb_data
-from kingbus.rows.row_counts import MANY, TableRows
+from kingbus.rows.row_counts import NUMPY_COUNT_EVENTS_MIN, TableRowCounter
 from tests.support.changes import DELETE_ROWS, TABLE_MAP, UPDATE_ROWS, WRITE_ROWS
 
 KINDS = {
@@ -25,12 +25,12 @@ KINDS = {
 """Type, metadata, size, and length of the length."""
 
 
-def table(columns: list[str]) -> TableRows:
+def table(columns: list[str]) -> TableRowCounter:
     body = bytes(6) + b"\x01\x00" + b"\x01d\x00" + b"\x01t\x00" + bytes((len(columns),))
     body += b"".join(KINDS[each][0] for each in columns)
     metadata = b"".join(KINDS[each][1] for each in columns)
     body += bytes((len(metadata),)) + metadata + bytes((len(columns) + 7) // 8)
-    return TableRows(build_event(TABLE_MAP, body, server_id=1, crc=False))
+    return TableRowCounter(build_event(TABLE_MAP, body, server_id=1, crc=False))
 
 
 def bits(each: list[bool]) -> bytes:
@@ -60,7 +60,7 @@ def test_every_row_is_counted(data: st.DataObject, columns: list[str]) -> None:
     unused = [data.draw(st.booleans())] * (-len(columns) % 8)
     present = bits([*there, *unused])
     head = bytes(6) + b"\x01\x00\x02\x00" + bytes((len(columns),)) + present * images
-    counts = data.draw(st.lists(st.integers(0, 9), min_size=1, max_size=2 * MANY))
+    counts = data.draw(st.lists(st.integers(0, 9), min_size=1, max_size=2 * NUMPY_COUNT_EVENTS_MIN))
     events = [
         build_event(
             type_, head + b"".join(image() for _ in range(count * images)), server_id=1, crc=False
@@ -70,7 +70,7 @@ def test_every_row_is_counted(data: st.DataObject, columns: list[str]) -> None:
     assert table(columns).count(events) == sum(counts)
 
 
-@pytest.mark.parametrize("count", [1, MANY])
+@pytest.mark.parametrize("count", [1, NUMPY_COUNT_EVENTS_MIN])
 def test_minimal_row_image_without_columns_counts_as_one_row(count: int) -> None:
     """In a minimal row image. Bytes without columns would have no end."""
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x02\x00"
@@ -81,7 +81,7 @@ def test_minimal_row_image_without_columns_counts_as_one_row(count: int) -> None
         table(["INT", "INT"]).count([event] * count)
 
 
-@pytest.mark.parametrize("count", [1, MANY])
+@pytest.mark.parametrize("count", [1, NUMPY_COUNT_EVENTS_MIN])
 def test_row_event_that_does_not_match_its_table_map_raises(count: int) -> None:
     head = bytes(6) + b"\x01\x00\x02\x00" + b"\x01\x01"
     event = build_event(WRITE_ROWS, head + b"\x00\x01\x02", server_id=1, crc=False)

@@ -75,8 +75,8 @@ class Log:
     async def end(self, until: float, log: ReadableBinlog | None = None) -> tuple[int, list[str]]:
         """How many transactions are before the end, and the options that its doubt names."""
         end = await find_end_at_time(log or self.node.relay, START + until)
-        options = re.findall(r"`--(\w+) [^`]*:(\d+)`", end.doubt)
-        assert bool(options) == bool(end.doubt)
+        options = re.findall(r"`--(\w+) [^`]*:(\d+)`", end.uncertainty_warning)
+        assert bool(options) == bool(end.uncertainty_warning)
         return end.end.executed.count(), [" ".join(each) for each in options]
 
 
@@ -97,7 +97,7 @@ async def test_recovery_target_time_uses_immediate_commit_times_and_warns_of_sou
     for here, there in ((10.1, 10), (60, 20), (61, 25), (62, 40)):
         log.add(here, original=there)
     assert await log.end(30) == (1, ["after 3", "before 2"])
-    doubt = (await find_end_at_time(log.node.relay, START + 30)).doubt
+    doubt = (await find_end_at_time(log.node.relay, START + 30)).uncertainty_warning
     assert re.search(r"after \S+:1 \(.*22:13:30.*before \S+:2 \(.*22:14:20.*22:13:40", doubt)
     assert await log.end(70) == (4, ["after 4"]), "more of that time may be on its way"
 

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.search.limits import SearchWarningCode
-from kingbus.search.question import SearchRequest, answer
+from kingbus.search.question import SearchRequest, run_search_request
 from tests.support.changes import TABLE_MAP, WRITE_ROWS, rows, table_map
 from tests.support.recovery.searches import new_file
 from tests.support.relay_logs import XID
@@ -32,9 +32,13 @@ async def test_every_form_of_a_mariadb_gtid_event_is_parsed(size: int) -> None:
     async def report(lines):
         found.extend(line["found"]["connection"] for line in lines if "found" in line)
 
-    await answer(node.relay, SearchRequest({}, limit=99), report)
+    await run_search_request(node.relay, SearchRequest({}, limit=99), report)
     assert found == [None, 7, 8, 7] * 4
     found.clear()
-    answered = await answer(node.relay, SearchRequest({"connection": "7"}, limit=99), report)
+    answered = await run_search_request(
+        node.relay, SearchRequest({"connection": "7"}, limit=99), report
+    )
     assert found == [7] * 8
-    assert "connection of 4 transactions" in answered.limits[SearchWarningCode.NO_CONNECTION]
+    assert (
+        "connection of 4 transactions" in answered.search_warnings[SearchWarningCode.NO_CONNECTION]
+    )

@@ -14,7 +14,7 @@ from kingbus.search import moments
 from kingbus.search.criteria import FoundTransaction
 from kingbus.search.ends import LogEndNotFoundError, find_end_at_time, find_recovery_end
 from kingbus.search.question import SearchRequest
-from kingbus.search.search import Search
+from kingbus.search.search import TransactionSearch
 from kingbus.search.whole_log import open_log_with_archive
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import GTID, QUERY, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of
@@ -177,7 +177,7 @@ async def test_mariadb_gtid_as_recovery_end_point_selects_a_single_transaction()
 
 async def _found(node: RelayNode, text: str) -> Sequence[FoundTransaction]:
     question = SearchRequest({"gtid": text}, limit=10)
-    return await Search(node.relay, question.criteria, limit=10).step() or ()
+    return await TransactionSearch(node.relay, question.criteria, limit=10).step() or ()
 
 
 async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
@@ -214,5 +214,5 @@ async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_sti
         node.relay, START + until, received_until=None if quiet is None else START + quiet
     )
     assert told(found.end) == told(await find_recovery_end(node.relay, until=START + until))
-    assert found.certain == (received_until is None)
+    assert found.is_log_complete == (received_until is None)
     assert found.received_until == (None if received_until is None else START + received_until)

@@ -6,12 +6,12 @@ import zlib
 import pytest
 import zstandard
 
-from kingbus.archive.chunks import CHUNK_BYTES, decompress_chunk, pack
-from kingbus.archive.errors import DamagedError
+from kingbus.archive.chunks import CHUNK_BYTES, compress_chunk, decompress_chunk
+from kingbus.archive.errors import DamagedObjectError
 from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.payload import PayloadReader, is_whole
-from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, decompress_mariadb_data
+from kingbus.binlog.payload import PayloadReader, is_event_untruncated
+from kingbus.binlog.table_map import DECOMPRESSED_BYTES_MAX, decompress_mariadb_data
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.descriptions import TableMapCache, TransactionSummary
 from tests.support.binlog.row_events import event
@@ -46,7 +46,7 @@ def test_a_compressed_payload_is_decoded_wherever_packets_and_frames_are_split(
     for at in range(40, len(whole), step):
         read += reader.take(whole[at : at + step])
     assert read == [each[:100] for each in events]
-    assert list(map(is_whole, read)) == [True, False, True, False, True]
+    assert list(map(is_event_untruncated, read)) == [True, False, True, False, True]
     assert reader.is_complete
 
 
@@ -58,19 +58,19 @@ def test_compressed_transaction_larger_than_its_declared_size_raises() -> None:
 
 def test_a_search_reports_transactions_that_it_cannot_read() -> None:
     description = TransactionSummary(TableMapCache(), SearchCriteria(kind="delete"))
-    description.take(compressed_transaction(b"no zstd frame", 50))
+    description.add_event(compressed_transaction(b"no zstd frame", 50))
     assert description.matches
     assert description.rows() is None
 
 
 def test_only_the_head_of_a_large_statement_is_decompressed() -> None:
     packed = b"\x84" + (1 << 30).to_bytes(4) + zlib.compress(bytes(1000))
-    assert len(decompress_mariadb_data(packed, 0, bytes_max=UNPACKED_BYTES_MAX, head=10)) <= 11
+    assert len(decompress_mariadb_data(packed, 0, bytes_max=DECOMPRESSED_BYTES_MAX, head=10)) <= 11
     with pytest.raises(MalformedEventError, match="too many to be decompressed"):
-        decompress_mariadb_data(packed, 0, bytes_max=UNPACKED_BYTES_MAX)
+        decompress_mariadb_data(packed, 0, bytes_max=DECOMPRESSED_BYTES_MAX)
 
 
 def test_archive_chunk_declaring_a_larger_size_than_expected_is_not_decompressed() -> None:
-    stored = pack(bytes(CHUNK_BYTES + 1), "zstd")
-    with pytest.raises(DamagedError, match=f"has {CHUNK_BYTES + 1} bytes instead of 5"):
+    stored = compress_chunk(bytes(CHUNK_BYTES + 1), "zstd")
+    with pytest.raises(DamagedObjectError, match=f"has {CHUNK_BYTES + 1} bytes instead of 5"):
         decompress_chunk(stored[:20], "zstd", 5)

@@ -12,7 +12,7 @@ from kingbus.search import moments, scanner
 from kingbus.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.search.ends import LogEndNotFoundError
 from kingbus.search.question import SearchRequest
-from kingbus.search.search import Search, find_transactions_around
+from kingbus.search.search import TransactionSearch, find_transactions_around
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.statements.statement import Table
 from tests.support.archived_node import ArchivedNode, small_chunks
@@ -107,10 +107,13 @@ async def test_search_succeeds_despite_corruption_in_a_later_binlog_that_it_does
     for key, data in archived.store.objects.items():
         archived.store.objects[key] = data.replace(b"RENAME", b"BROKEN")
     criteria = SearchCriteria(tables=(ORDERS,), gtids=gtids("a:1"))
-    search, every = Search(log, criteria, limit=9, follows_renames=True), list[FoundTransaction]()
+    search, every = (
+        TransactionSearch(log, criteria, limit=9, follows_renames=True),
+        list[FoundTransaction](),
+    )
     while (part := await search.step()) is not None:
         every += part
-    assert (numbers(every), bool(search.unread)) == ([1], warns)
+    assert (numbers(every), bool(search.rename_scan_error)) == ([1], warns)
 
 
 async def test_load_data_is_found_as_an_insert() -> None:
@@ -146,7 +149,8 @@ def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str)
     if table is None and not kind:
         return True
     return any(
-        (not kind or kind == done) and (table is None or table.meets(Table(*text.split("."))))
+        (not kind or kind == done)
+        and (table is None or table.may_be_same_table(Table(*text.split("."))))
         for done, text, _ in transaction
     )
 
@@ -237,7 +241,7 @@ async def test_a_search_filters_by_an_inclusive_time_range_or_a_gtid_set(node: R
     wanted = gtids("a:3:9-10:20:99,b:1-5")
     assert numbers(await found(node.relay, gtids=wanted)) == [3, 9, 10, 20]
     assert not await found(node.relay, gtids=gtids("b:1"))
-    looking = Search(node.relay, SearchCriteria(gtids=gtids("a:9")), limit=9)
+    looking = TransactionSearch(node.relay, SearchCriteria(gtids=gtids("a:9")), limit=9)
     await looking.step()
     assert looking.progress.size < 5000
 
@@ -272,7 +276,7 @@ async def test_the_transactions_just_before_and_after_a_given_time_are_found(
 
 
 async def test_transactions_that_arrive_during_a_search_are_not_included(node: RelayNode) -> None:
-    looking = Search(node.relay, SearchCriteria(), limit=1000)
+    looking = TransactionSearch(node.relay, SearchCriteria(), limit=1000)
     file = new_file(6, 20)
     change(file, 21, [("insert", "shop.orders", 1)])
     node.hold(file)
@@ -309,7 +313,7 @@ async def test_tables_are_found_by_wildcards_and_exclusions(
     node.hold(file, size=3)
     criteria = SearchRequest({"table": text, "kind": kind}, limit=9).criteria
     search, every = (
-        Search(node.relay, criteria, limit=9, follows_renames=True),
+        TransactionSearch(node.relay, criteria, limit=9, follows_renames=True),
         list[FoundTransaction](),
     )
     while (part := await search.step()) is not None:

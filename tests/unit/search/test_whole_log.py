@@ -8,7 +8,7 @@ import trio
 
 from kingbus.archive.errors import StoreError
 from kingbus.search.criteria import SearchCriteria
-from kingbus.search.search import Search
+from kingbus.search.search import TransactionSearch
 from kingbus.search.whole_log import STORE_RETRY_TOTAL_SECONDS, open_log_with_archive
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
@@ -21,10 +21,10 @@ async def ready() -> ArchivedNode:
     return node
 
 
-async def search_of(node: ArchivedNode, answer_seconds: float = math.inf) -> Search:
+async def search_of(node: ArchivedNode, answer_seconds: float = math.inf) -> TransactionSearch:
     """By default without a limit, to which the clock would jump while a thread reads."""
     log = await open_log_with_archive(node.node.relay, node.archiver, answer_seconds=answer_seconds)
-    return Search(log, SearchCriteria(), limit=1000)
+    return TransactionSearch(log, SearchCriteria(), limit=1000)
 
 
 async def test_search_raises_when_the_archive_store_hangs(

@@ -9,14 +9,14 @@ import pytest
 from kingbus.security.authority import (
     MEMBER_ROLE,
     TRUSTED_FUTURE_GENERATIONS,
-    Authority,
-    Identity,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
     trusted_authorities_pem,
 )
 from kingbus.security.secrets import ClusterSecret
 
 NOW = datetime.now(UTC)
-OURS = ClusterSecret.of(b"k" * 32)
+OURS = ClusterSecret.from_key_bytes(b"k" * 32)
 
 
 def context(
@@ -29,8 +29,10 @@ def context(
     now: datetime = NOW,
 ) -> ssl.SSLContext:
     """Of a member that shows its own certificate and wants one of the other."""
-    who = Identity(cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER_ROLE)
-    issued = Authority.of(secret, generation).issue(who, now)
+    who = MemberCertificateIdentity(
+        cluster_id=0xC, member_id=0xA if server else 0xB, role=MEMBER_ROLE
+    )
+    issued = ClusterCertificateAuthority.derive_from_cluster_key(secret, generation).issue(who, now)
     file = directory / f"{server}.pem"
     file.write_text(issued.key.reveal() + issued.certificate)
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
@@ -42,7 +44,9 @@ def context(
     return made
 
 
-def identities(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[Identity, Identity]:
+def identities(
+    client: ssl.SSLContext, server: ssl.SSLContext
+) -> tuple[MemberCertificateIdentity, MemberCertificateIdentity]:
     """Shake hands in memory; whom the client and the server see. Raises ssl.SSLError."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
@@ -55,7 +59,10 @@ def identities(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[Identity
                 end.do_handshake()
             except ssl.SSLWantReadError:
                 continue
-    seen = [Identity.of(end.getpeercert(binary_form=True) or b"") for end in ends]
+    seen = [
+        MemberCertificateIdentity.from_certificate(end.getpeercert(binary_form=True) or b"")
+        for end in ends
+    ]
     assert seen[0] is not None
     assert seen[1] is not None
     return seen[0], seen[1]
@@ -72,7 +79,7 @@ def test_tls_handshake_gives_both_peers_the_others_member_id_cluster_id_and_role
 
 def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Path) -> None:
     """Another key makes another authority."""
-    stranger = context(tmp_path, ClusterSecret.of(b"s" * 32), server=False)
+    stranger = context(tmp_path, ClusterSecret.from_key_bytes(b"s" * 32), server=False)
     with pytest.raises(ssl.SSLError):
         identities(stranger, context(tmp_path, OURS, server=True))
 
@@ -98,9 +105,12 @@ def test_expired_member_certificate_fails_the_tls_handshake(tmp_path: Path) -> N
 def test_ca_certificate_is_derived_deterministically_from_cluster_key_and_generation() -> None:
     """Its fingerprint stands for all of them, and differs by key and by generation."""
     prints = {
-        Authority.of(secret, generation).fingerprint
-        for secret in (OURS, ClusterSecret.of(b"s" * 32))
+        ClusterCertificateAuthority.derive_from_cluster_key(secret, generation).fingerprint
+        for secret in (OURS, ClusterSecret.from_key_bytes(b"s" * 32))
         for generation in (1, 2)
     }
     assert len(prints) == 4
-    assert Authority.of(OURS).fingerprint == Authority.of(OURS, 1).fingerprint
+    assert (
+        ClusterCertificateAuthority.derive_from_cluster_key(OURS).fingerprint
+        == ClusterCertificateAuthority.derive_from_cluster_key(OURS, 1).fingerprint
+    )

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kingbus.security.certificate_files import (
-    Authorities,
+    CaCertificateBundle,
     CertificateError,
     read_authorities,
     read_authorities_of_clients,
@@ -51,7 +51,12 @@ def test_a_path_with_a_null_byte_is_a_certificate_error() -> None:
     """The log may name one for a source, and then every member looks for it."""
     path = Path("a\0b")
     with pytest.raises(CertificateError, match="embedded null"):
-        ReloadedFiles("tls.source", [path], lambda: read_authorities(path), Authorities.outdated)
+        ReloadedFiles(
+            "tls.source",
+            [path],
+            lambda: read_authorities(path),
+            CaCertificateBundle.validity_problem,
+        )
 
 
 def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path) -> None:
@@ -59,7 +64,7 @@ def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path)
     cert, key = issue(tmp_path)
     cert.write_text(only_for_openssl(cert.read_text()))
     pair = read_certificate_and_key(cert, key)
-    assert (pair.chain, pair.expires, pair.outdated(datetime.now(UTC))) == ((), None, "")
+    assert (pair.chain, pair.expires, pair.validity_problem(datetime.now(UTC))) == ((), None, "")
 
 
 @pytest.mark.parametrize("part", ["cert", "key"])
@@ -135,14 +140,16 @@ def test_invalid_dates_and_mismatched_hosts_of_a_certificate_are_reported(tmp_pa
     """They are told, with the file; an expired authority too."""
     now = datetime.now(UTC)
     old, coming = issue(tmp_path, shift=EXPIRED), issue(tmp_path, shift=NOT_YET_VALID, name="new")
-    assert read_certificate_and_key(*old).outdated(now).startswith(f"{old[0]} expired on 20")
-    assert "is not valid before 20" in read_certificate_and_key(*coming).outdated(now)
-    assert read_authorities(old[0]).outdated(now).startswith(f"{old[0]} expired on 20")
+    assert (
+        read_certificate_and_key(*old).validity_problem(now).startswith(f"{old[0]} expired on 20")
+    )
+    assert "is not valid before 20" in read_certificate_and_key(*coming).validity_problem(now)
+    assert read_authorities(old[0]).validity_problem(now).startswith(f"{old[0]} expired on 20")
 
     pair = read_certificate_and_key(
         *issue(tmp_path, names=["n1.example", "*.kb.example"], name="named")
     )
-    assert pair.outdated(now) == ""
+    assert pair.validity_problem(now) == ""
     for fits in ("n1.example", "N1.EXAMPLE", "x.kb.example"):
         pair.check_host(fits)
     for host in ("n2.example", "kb.example", "a.b.kb.example", "10.0.0.1"):
@@ -160,15 +167,15 @@ def test_revocation_lists_are_read_and_expired_or_damaged_lists_are_reported(
     file.write_text(authority + revocation_list(cert) + revocation_list(cert, days=-1))
     found = read_authorities_of_clients(file)
     serial = x509.load_pem_x509_certificate(cert.read_bytes()).serial_number
-    assert [each.serials for each in found.lists] == [{serial}, {serial}]
-    assert f"{file} has a revocation list that expired on" in found.outdated(now)
+    assert [each.serials for each in found.revocation_lists] == [{serial}, {serial}]
+    assert f"{file} has a revocation list that expired on" in found.validity_problem(now)
     file.write_text(authority + revocation_list(cert).replace("CRL-----\n", "CRL-----\nAAAA", 1))
     with pytest.raises(CertificateError, match=f"{file} has a revocation list that is damaged"):
         read_authorities_of_clients(file)
     file.write_text(authority + revocation_list(cert, authority=OTHER_AUTHORITY))
     with pytest.raises(CertificateError, match="but not the certificate that signed it"):
         read_authorities_of_clients(file)
-    assert not read_authorities(file).lists
+    assert not read_authorities(file).revocation_lists
 
 
 def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path: Path) -> None:
@@ -206,4 +213,4 @@ def test_replaced_certificate_files_are_reloaded_unless_they_are_broken(tmp_path
 
 
 def _outdated(pair, now):
-    return pair.outdated(now)
+    return pair.validity_problem(now)

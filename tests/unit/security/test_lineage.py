@@ -10,12 +10,12 @@ from cryptography import x509
 
 from kingbus.daemon.tls.admin_tls import to_subject_alt_name
 from kingbus.security.authority import (
-    API,
-    Authority,
+    ADMIN_API_ROLE,
+    AuthorityLineage,
+    ClusterCertificateAuthority,
     FormerAuthority,
-    Identity,
-    Lineage,
-    Trust,
+    MemberCertificateIdentity,
+    TrustedAuthorities,
     is_pinned_ca_or_successor,
     trusted_authorities_pem,
 )
@@ -23,11 +23,16 @@ from kingbus.security.certificate_files import load_pem
 from kingbus.security.secrets import ClusterSecret
 from tests.support.issued import issue_to_client
 
-FIRST, SECOND = ClusterSecret.of(b"1" * 32), ClusterSecret.of(b"2" * 32)
-STEPS = [Authority.of(FIRST), Authority.of(FIRST, 7), Authority.of(SECOND), Authority.of(SECOND, 2)]
+FIRST, SECOND = ClusterSecret.from_key_bytes(b"1" * 32), ClusterSecret.from_key_bytes(b"2" * 32)
+STEPS = [
+    ClusterCertificateAuthority.derive_from_cluster_key(FIRST),
+    ClusterCertificateAuthority.derive_from_cluster_key(FIRST, 7),
+    ClusterCertificateAuthority.derive_from_cluster_key(SECOND),
+    ClusterCertificateAuthority.derive_from_cluster_key(SECOND, 2),
+]
 """The generation has changed some times, then the key, then the generation again."""
 FORMER = tuple(before.with_successor(after) for before, after in itertools.pairwise(STEPS))
-NOW = Lineage(trust=Trust(secret=SECOND, generation=2), former=FORMER[::-1])
+NOW = AuthorityLineage(trust=TrustedAuthorities(secret=SECOND, generation=2), former=FORMER[::-1])
 
 
 def shakes_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
@@ -50,7 +55,7 @@ def shakes_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> bool:
 
 def admin_api() -> ssl.SSLContext:
     """As `AdminTls` makes it."""
-    who = Identity(cluster_id=1, member_id=2, role=API)
+    who = MemberCertificateIdentity(cluster_id=1, member_id=2, role=ADMIN_API_ROLE)
     names = [to_subject_alt_name("localhost")]
     issued = NOW.trust.authority.issue(who, datetime.now(UTC), hosts=names)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -59,7 +64,9 @@ def admin_api() -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("authority", STEPS)
-def test_clients_that_trust_a_pre_rotation_ca_can_still_connect(authority: Authority) -> None:
+def test_clients_that_trust_a_pre_rotation_ca_can_still_connect(
+    authority: ClusterCertificateAuthority,
+) -> None:
     """Whichever authority they have in a file, even where every extension is looked at."""
     client = ssl.create_default_context(cadata=authority.certificate())
     client.verify_flags |= ssl.VERIFY_X509_STRICT
@@ -67,7 +74,7 @@ def test_clients_that_trust_a_pre_rotation_ca_can_still_connect(authority: Autho
 
 
 def test_client_trusting_another_clusters_ca_fails_the_handshake() -> None:
-    other = trusted_authorities_pem(ClusterSecret.of(b"3" * 32), 1)
+    other = trusted_authorities_pem(ClusterSecret.from_key_bytes(b"3" * 32), 1)
     assert not shakes_hands(ssl.create_default_context(cadata=other), admin_api())
 
 
@@ -94,18 +101,20 @@ def test_pinned_ca_fingerprint_also_accepts_the_cas_that_replaced_it_by_rotation
     assert not is_pinned_ca_or_successor(present, NOW.former[1:], first)
     assert not is_pinned_ca_or_successor(present, NOW.former, "ab" * 32)
     assert not is_pinned_ca_or_successor(
-        present, (FormerAuthority(certificate=b"", successor=b""),), first
+        present, (FormerAuthority(certificate=b"", successor_certificate=b""),), first
     )
 
 
 def test_a_members_certificate_cannot_act_as_a_ca() -> None:
     """Who has been a member has a certificate of the authority, and could sign with its key."""
-    thief = Authority.of(ClusterSecret.of(b"4" * 32))
+    thief = ClusterCertificateAuthority.derive_from_cluster_key(
+        ClusterSecret.from_key_bytes(b"4" * 32)
+    )
     now, known = datetime.now(UTC), STEPS[0]
     leaf = known.issue_client("n3", thief.key.public_key(), now=now, until=now + timedelta(days=1))
     forged = FormerAuthority(
         certificate=ssl.PEM_cert_to_DER_cert(known.certificate()),
-        successor=ssl.PEM_cert_to_DER_cert(leaf),
+        successor_certificate=ssl.PEM_cert_to_DER_cert(leaf),
     )
     own = x509.load_pem_x509_certificate(thief.certificate().encode())
     assert not is_pinned_ca_or_successor(own, (forged,), known.fingerprint)

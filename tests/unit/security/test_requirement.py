@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.security.requirement import NONE, ConnectionTls, Requirement, secured
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement, ConnectionTls, secured
 
 PLAIN = ConnectionTls()
 TLS = secured("TLSv1.3", "TLS_AES_256_GCM_SHA384", None)
@@ -20,25 +20,25 @@ KNOWN = secured("TLSv1.3", "c", CERTIFICATE)
 @pytest.mark.parametrize(
     ("requirement", "met_by"),
     [
-        (NONE, [PLAIN, TLS, KNOWN]),
-        (Requirement(kind="ANY"), [TLS, KNOWN]),
-        (Requirement(kind="X509"), [KNOWN]),
-        (Requirement(kind="SPECIFIED", cipher="c"), [KNOWN]),
-        (Requirement(kind="SPECIFIED", cipher="TLS_AES_256_GCM_SHA384"), []),
-        (Requirement(kind="SPECIFIED", subject="/C=SE/O=Bj\\xC3\\xB6rk/CN=a"), [KNOWN]),
-        (Requirement(kind="SPECIFIED", issuer="/CN=ca", subject="/CN=b"), []),
-        (Requirement(kind="of a later version"), []),
+        (REQUIRE_NONE, [PLAIN, TLS, KNOWN]),
+        (AccountTlsRequirement(kind="ANY"), [TLS, KNOWN]),
+        (AccountTlsRequirement(kind="X509"), [KNOWN]),
+        (AccountTlsRequirement(kind="SPECIFIED", cipher="c"), [KNOWN]),
+        (AccountTlsRequirement(kind="SPECIFIED", cipher="TLS_AES_256_GCM_SHA384"), []),
+        (AccountTlsRequirement(kind="SPECIFIED", subject="/C=SE/O=Bj\\xC3\\xB6rk/CN=a"), [KNOWN]),
+        (AccountTlsRequirement(kind="SPECIFIED", issuer="/CN=ca", subject="/CN=b"), []),
+        (AccountTlsRequirement(kind="of a later version"), []),
     ],
 )
 def test_each_tls_requirement_admits_only_matching_connections(
-    requirement: Requirement, met_by: list[ConnectionTls]
+    requirement: AccountTlsRequirement, met_by: list[ConnectionTls]
 ) -> None:
     assert [each for each in (PLAIN, TLS, KNOWN) if requirement.is_met(each)] == met_by
     assert not (requirement.needs_certificate and {PLAIN, TLS} & set(met_by))
-    assert Requirement.stored(requirement.to_record() or NONE_STORED) == requirement
+    assert AccountTlsRequirement.stored(requirement.to_record() or NONE_STORED) == requirement
 
 
-NONE_STORED = type(Requirement(kind="ANY").to_record())()
+NONE_STORED = type(AccountTlsRequirement(kind="ANY").to_record())()
 
 
 def test_connection_tls_properties_print_in_require_clause_syntax() -> None:
@@ -50,9 +50,13 @@ def test_connection_tls_properties_print_in_require_clause_syntax() -> None:
 
 def test_a_requirement_prints_as_in_show_create_user() -> None:
     """In the order of SHOW CREATE USER."""
-    told = Requirement(kind="SPECIFIED", cipher="c", issuer="/CN=b", subject="/CN=it's")
+    told = AccountTlsRequirement(kind="SPECIFIED", cipher="c", issuer="/CN=b", subject="/CN=it's")
     assert str(told) == r"SUBJECT '/CN=it\'s' ISSUER '/CN=b' CIPHER 'c'"
-    assert [str(Requirement(kind=kind)) for kind in ("", "ANY", "X509")] == ["NONE", "SSL", "X509"]
+    assert [str(AccountTlsRequirement(kind=kind)) for kind in ("", "ANY", "X509")] == [
+        "NONE",
+        "SSL",
+        "X509",
+    ]
 
 
 def test_separators_in_a_certificate_subject_are_escaped_as_openssl_does() -> None:

@@ -31,4 +31,4 @@ def test_revoking_a_name_covers_earlier_certificates_but_not_later_certificates(
     client: ConnectionTls, is_revoked: bool
 ) -> None:
     """Also by a leader whose clock was ahead, and none that is issued later."""
-    assert REVOKED.include(client) == is_revoked
+    assert REVOKED.is_certificate_revoked(client) == is_revoked

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from kingbus.pb import command_pb2
 from kingbus.security.secrets import (
+    ClusterKeyWriteError,
     ClusterSecret,
-    KeyNotKeptError,
     Secret,
     SecretError,
     WrongKeyError,
@@ -69,7 +69,9 @@ def test_storing_a_cluster_key_on_a_full_disk_fails_and_keeps_the_old_key(tmp_pa
         present = ClusterSecret.generate()
         present.store(path)
         disk.fill()
-        with pytest.raises(KeyNotKeptError, match=r"in .*cluster.key: No space left on device"):
+        with pytest.raises(
+            ClusterKeyWriteError, match=r"in .*cluster.key: No space left on device"
+        ):
             ClusterSecret.generate().store(path)
         assert ClusterSecret.load(path) == present
         assert {each.name for each in disk.path.iterdir()} == {"cluster.key", FILLER}

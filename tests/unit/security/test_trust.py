@@ -10,19 +10,21 @@ from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.security.authority import (
     MEMBER_ROLE,
     TRUSTED_FUTURE_GENERATIONS,
-    Authority,
-    Identity,
-    Trust,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+    TrustedAuthorities,
 )
 from kingbus.security.secrets import ClusterSecret
 
 PRESENT, NEXT = ClusterSecret.generate(), ClusterSecret.generate()
-SOMEBODY = Identity(cluster_id=1, member_id=2, role=MEMBER_ROLE)
+SOMEBODY = MemberCertificateIdentity(cluster_id=1, member_id=2, role=MEMBER_ROLE)
 
 
 def shown_by(secret: ClusterSecret, generation: int) -> bytes:
     """What a member of this generation shows."""
-    issued = Authority.of(secret, generation).issue(SOMEBODY, datetime.now(UTC))
+    issued = ClusterCertificateAuthority.derive_from_cluster_key(secret, generation).issue(
+        SOMEBODY, datetime.now(UTC)
+    )
     return ssl.PEM_cert_to_DER_cert(issued.certificate)
 
 
@@ -31,18 +33,18 @@ def test_member_that_missed_a_rotation_adopts_the_newer_ca_from_a_peers_certific
     generation: int,
 ) -> None:
     """By what they show, within a generation or to the next key."""
-    trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
-    assert trust.updated_from_certificate(shown_by(PRESENT, generation)) == Trust(
+    trust = TrustedAuthorities(secret=PRESENT, generation=3, next_secret=NEXT)
+    assert trust.updated_from_certificate(shown_by(PRESENT, generation)) == TrustedAuthorities(
         secret=PRESENT, generation=generation, next_secret=NEXT
     )
-    assert trust.updated_from_certificate(shown_by(NEXT, 1)) == Trust(secret=NEXT)
+    assert trust.updated_from_certificate(shown_by(NEXT, 1)) == TrustedAuthorities(secret=NEXT)
     assert trust.updated_from_certificate(shown_by(ClusterSecret.generate(), 3)) == trust
 
 
 def test_trust_bundle_excludes_earlier_ca_generations() -> None:
     """The coming ones are, and those of the next key."""
-    trust = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
-    accepted = x509.load_pem_x509_certificates(trust.accepted().encode())
+    trust = TrustedAuthorities(secret=PRESENT, generation=3, next_secret=NEXT)
+    accepted = x509.load_pem_x509_certificates(trust.accepted_authorities_pem().encode())
     names = {each.subject.rfc4514_string() for each in accepted}
     for secret, generation, is_accepted in (
         (PRESENT, 2, False),
@@ -57,22 +59,35 @@ def test_trust_bundle_excludes_earlier_ca_generations() -> None:
 def test_old_cluster_key_is_accepted_until_every_member_has_the_new_key() -> None:
     """Whatever this member has already: one that is away has only the former."""
     both = PRESENT.with_successor(NEXT)
-    during = Trust(secret=PRESENT, generation=3, next_secret=NEXT)
+    during = TrustedAuthorities(secret=PRESENT, generation=3, next_secret=NEXT)
     begun = ClusterKey(key_id=NEXT.key_id, former_id=PRESENT.key_id, generation=3)
     before = ClusterKey(key_id=PRESENT.key_id, generation=3)
     ended = ClusterKey(key_id=NEXT.key_id)
-    assert Trust.of(both, begun) == Trust.of(both, before) == during
-    assert Trust.of(PRESENT, before) == Trust(secret=PRESENT, generation=3)
-    assert Trust.of(both, ended) == Trust(secret=NEXT)
+    assert (
+        TrustedAuthorities.from_key_announcement(both, begun)
+        == TrustedAuthorities.from_key_announcement(both, before)
+        == during
+    )
+    assert TrustedAuthorities.from_key_announcement(PRESENT, before) == TrustedAuthorities(
+        secret=PRESENT, generation=3
+    )
+    assert TrustedAuthorities.from_key_announcement(both, ended) == TrustedAuthorities(secret=NEXT)
     # A new member gets both during a change, and has no log yet.
-    assert Trust.of(both, None) == Trust(secret=PRESENT, next_secret=NEXT)
-    assert Trust.of(PRESENT, None) == Trust(secret=PRESENT)
+    assert TrustedAuthorities.from_key_announcement(both, None) == TrustedAuthorities(
+        secret=PRESENT, next_secret=NEXT
+    )
+    assert TrustedAuthorities.from_key_announcement(PRESENT, None) == TrustedAuthorities(
+        secret=PRESENT
+    )
 
 
 def test_newer_ca_learned_from_peers_is_kept_while_the_raft_log_is_replayed() -> None:
     """A member that catches up applies each change by itself."""
-    seen = Trust(secret=PRESENT, generation=6, next_secret=NEXT)
+    seen = TrustedAuthorities(secret=PRESENT, generation=6, next_secret=NEXT)
     for generation, precedes in ((1, True), (5, True), (6, False), (7, False)):
-        assert Trust(secret=PRESENT, generation=generation).precedes(seen) == precedes
-    assert seen.precedes(Trust(secret=NEXT))
-    assert not Trust(secret=NEXT).precedes(seen)
+        assert (
+            TrustedAuthorities(secret=PRESENT, generation=generation).is_older_than(seen)
+            == precedes
+        )
+    assert seen.is_older_than(TrustedAuthorities(secret=NEXT))
+    assert not TrustedAuthorities(secret=NEXT).is_older_than(seen)

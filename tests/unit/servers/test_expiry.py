@@ -47,6 +47,6 @@ def test_binlog_retention_is_read_by_each_cloud_providers_own_rules(
     connection = MagicMock(server_version="the proxy's")
     cursor = connection.cursor.return_value.__enter__.return_value
     cursor.execute.side_effect = execute
-    settings = SourceQueries(connection, "db:3306").settings()
-    assert settings.keeps_seconds == seconds
+    settings = SourceQueries(connection, "db:3306").query_source_settings()
+    assert settings.binlog_retention_seconds == seconds
     assert not settings.variables, "they would get into the log"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cli.doctor.replica_servers import NEEDS
+from kingbus.cli.doctor.replica_servers import REQUIRED_PRIVILEGES
 from kingbus.errors import KingbusError
 from kingbus.procedures.recovery import rights as restore
 from kingbus.procedures.rejoin import rights as rejoin
@@ -15,7 +15,7 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.privileges import (
     GLOBAL_PRIVILEGE_LEVEL,
     GROUP_MEMBERS_PRIVILEGES,
-    PROMOTE,
+    PROMOTION_PRIVILEGES,
     SEE_REPLICATION,
     WORKER_STATUS_PRIVILEGES,
     Grants,
@@ -28,14 +28,14 @@ from tests.support.manual import text_of
 
 PAGES = Path(__file__).parents[3] / "docs" / "operating"
 SERVERS = {
-    "MySQL 8 and 9": Dialect.of_server("8.4.2"),
-    "MySQL 5.7": Dialect.of_server("5.7.20"),
-    "MariaDB": Dialect.of_server("10.11.18-MariaDB"),
+    "MySQL 8 and 9": Dialect.from_version_string("8.4.2"),
+    "MySQL 5.7": Dialect.from_version_string("5.7.20"),
+    "MariaDB": Dialect.from_version_string("10.11.18-MariaDB"),
 }
 LISTS = {
     "recovery": (restore.REQUIRED_RECOVERY_PRIVILEGES, restore.OPTIONAL_RECOVERY_PRIVILEGES),
     "undo": (undo.REQUIRED_UNDO_PRIVILEGES, undo.OPTIONAL_UNDO_PRIVILEGES),
-    "troubleshooting": (NEEDS, WORKER_STATUS_PRIVILEGES),
+    "troubleshooting": (REQUIRED_PRIVILEGES, WORKER_STATUS_PRIVILEGES),
 }
 FAILOVER = {
     "end sessions that block read-only": promotion.KILL_SESSIONS_PRIVILEGES,
@@ -52,7 +52,7 @@ def listed(needs: list[PrivilegeNeed], dialect: Dialect) -> str:
     words = []
     for need in needs:
         place = f" on `{need.on}`" if need.on is not None and need.on.schema else ""
-        words += [f"`{name}`{place}" for name in need.names(dialect)]
+        words += [f"`{name}`{place}" for name in need.privilege_names_for(dialect)]
     return ", ".join(dict.fromkeys(words))
 
 
@@ -76,9 +76,11 @@ def test_the_manual_lists_the_declared_privileges(page: str) -> None:
 
 def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
     shown = {need for needs in FAILOVER.values() for need in needs}
-    assert shown >= {*promotion.SOMETIMES, *rejoin.OPTIONAL_PRIVILEGES}
+    assert shown >= {*promotion.OPTIONAL_PROMOTION_PRIVILEGES, *rejoin.OPTIONAL_PRIVILEGES}
     dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
-    always = {each: listed(list(promotion.ALWAYS), each) for each in dialects}
+    always = {
+        each: listed(list(promotion.REQUIRED_PROMOTION_PRIVILEGES), each) for each in dialects
+    }
     wanted = f"| promote | {' | '.join(always.values())} |\n"
     for purpose, needs in FAILOVER.items():
         cells = [
@@ -93,12 +95,12 @@ def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
 def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server: str) -> None:
     needs = (
-        promotion.ALWAYS
-        + promotion.SOMETIMES
+        promotion.REQUIRED_PROMOTION_PRIVILEGES
+        + promotion.OPTIONAL_PROMOTION_PRIVILEGES
         + rejoin.REQUIRED_PRIVILEGES
         + rejoin.OPTIONAL_PRIVILEGES
     )
-    needs += seed.ALWAYS + seed.SOMETIMES
+    needs += seed.REQUIRED_SEED_PRIVILEGES + seed.OPTIONAL_SEED_PRIVILEGES
     (granted,) = format_grant_clauses(
         tuple(each for each in needs if each.on == GLOBAL_PRIVILEGE_LEVEL), SERVERS[server]
     )
@@ -110,7 +112,7 @@ def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server:
 
 def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
     def allow(*lines: str) -> bool:
-        return Grants(lines=lines).allow("TRIGGER", Table("my_shop", "t"))
+        return Grants(lines=lines).has_privilege("TRIGGER", Table("my_shop", "t"))
 
     everything = "GRANT ALL PRIVILEGES ON *.* TO u"
     assert allow(everything)
@@ -118,7 +120,7 @@ def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
     assert allow("GRANT SELECT,TRIGGER ON my_shop.t TO u")  # with sql_quote_show_create=OFF
     assert not allow("GRANT SELECT ON *.* TO u", "GRANT TRIGGER ON `my_shop`.`other` TO u")
     assert not allow(everything, "REVOKE TRIGGER ON `my_shop`.* FROM u")
-    assert not Grants(lines=["GRANT ALL PRIVILEGES ON `%`.* TO u"]).allow("PROCESS")
+    assert not Grants(lines=["GRANT ALL PRIVILEGES ON `%`.* TO u"]).has_privilege("PROCESS")
 
 
 @pytest.mark.parametrize(
@@ -133,15 +135,15 @@ def test_show_grants_lines_are_parsed_into_table_privileges() -> None:
 )
 def test_wildcards_apply_only_in_schema_level_grants(on: str, allows: bool) -> None:
     grants = Grants(lines=[f"GRANT TRIGGER ON {on} TO u"])
-    assert grants.allow("TRIGGER", Table("my-shop", "t")) == allows
+    assert grants.has_privilege("TRIGGER", Table("my-shop", "t")) == allows
 
 
 def test_a_partial_revoke_limits_only_the_global_grant() -> None:
     lines = ["GRANT SELECT ON *.* TO u", "REVOKE SELECT ON `my_shop`.* FROM u"]
     grants = Grants(lines=[*lines, "GRANT SELECT ON `my_shop`.`t` TO u"])
-    assert grants.allow("SELECT", Table("my_shop", "t"))
-    assert grants.allow("SELECT", Table("my-shop", "u"))
-    assert not grants.allow("SELECT", Table("my_shop", "u"))
+    assert grants.has_privilege("SELECT", Table("my_shop", "t"))
+    assert grants.has_privilege("SELECT", Table("my-shop", "u"))
+    assert not grants.has_privilege("SELECT", Table("my_shop", "u"))
 
 
 @pytest.mark.parametrize(("schema", "sees_all"), [("shop", False), ("mysql", True)])
@@ -153,12 +155,12 @@ def test_partial_revoke_fails_the_check_that_all_tables_are_visible(
         Grants(lines=lines).satisfies_needs(restore.INSPECTION_PRIVILEGES, SERVERS["MySQL 8 and 9"])
         == sees_all
     )
-    assert Grants(lines=lines).allow("PROCESS")
+    assert Grants(lines=lines).has_privilege("PROCESS")
 
 
 def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
     with pytest.raises(KingbusError, match="remove replication; to set GTIDs and workers"):
-        Grants().check(
+        Grants().require_privileges(
             restore.REQUIRED_RECOVERY_PRIVILEGES,
             SERVERS["MariaDB"],
             address="db",
@@ -178,7 +180,7 @@ def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
 def test_the_privilege_for_replica_status_depends_on_the_mariadb_version(
     version: str, name: str
 ) -> None:
-    dialect = Dialect.of_server(f"{version}-MariaDB")
+    dialect = Dialect.from_version_string(f"{version}-MariaDB")
     assert format_grant_clauses(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
 
 
@@ -186,10 +188,10 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
-    assert grants.satisfies_needs(promotion.ALWAYS, dialect)
+    assert grants.satisfies_needs(promotion.REQUIRED_PROMOTION_PRIVILEGES, dialect)
     with pytest.raises(KingbusError, match="at db to install the semi-sync plugin") as refusal:
-        grants.check(
-            promotion.ALWAYS + promotion.INSTALL_PLUGIN_PRIVILEGES,
+        grants.require_privileges(
+            promotion.REQUIRED_PROMOTION_PRIVILEGES + promotion.INSTALL_PLUGIN_PRIVILEGES,
             dialect,
             address="db",
             error=KingbusError,
@@ -198,6 +200,6 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
 
 
 def test_mariadb_10_4_needs_super_instead_of_fine_grained_privileges() -> None:
-    assert format_grant_clauses(PROMOTE, Dialect.of_server("10.4.34-MariaDB")) == [
-        "REPLICATION CLIENT, SUPER, RELOAD ON *.*"
-    ]
+    assert format_grant_clauses(
+        PROMOTION_PRIVILEGES, Dialect.from_version_string("10.4.34-MariaDB")
+    ) == ["REPLICATION CLIENT, SUPER, RELOAD ON *.*"]

@@ -51,7 +51,9 @@ def test_a_server_without_the_semi_sync_plugin_is_told_which_plugin_to_install(
     assert (found.code, found.action) == ("semi-sync-off", SWITCH_ON)
     assert (
         f"semisync_{word}.so"
-        in semi_sync_plugin_for_version(Dialect.of(server_flavor_of(version), version)).installing
+        in semi_sync_plugin_for_version(
+            Dialect.from_flavor_and_version(server_flavor_of(version), version)
+        ).install_plugin_statement
     )
 
 

@@ -17,7 +17,7 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
     SourceConfig,
 )
-from kingbus.servers.errors import SourceUnfitError
+from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.server_info import (
     expiry_variables_seconds,
@@ -36,9 +36,9 @@ from kingbus.servers.session_plan import (
 from kingbus.servers.wire.commands import (
     build_dump_command,
     build_register_replica_body,
-    by_gtid,
     clamp_resume_point_to_4gib,
     mariadb_start_gtid_position,
+    to_gtid_resume_point,
 )
 from kingbus.source.choice.mode_change import settings_for_new_session
 from kingbus.state.relay_state import RelayState
@@ -60,7 +60,7 @@ def unfit_source(told, *, flavor="mysql", **more):
 def misfit(told, executed, *, known):
     """Why the sets do not fit; None if they do."""
     decision = as_source(told, executed, known=known)
-    return None if decision.pulls else decision.text
+    return None if decision.allows_replication else decision.text
 
 
 def point(**changed):
@@ -127,7 +127,7 @@ def test_mysql_5_6_dump_restarts_at_the_file_start_if_the_position_is_past_4_gib
 
 def test_dump_request_by_gtid_set_has_an_empty_file_name_and_the_full_gtid_set():
     """The same point by GTID set names no file and the whole set."""
-    command, body = build_dump_command(by_gtid(point()), server_id=71)
+    command, body = build_dump_command(to_gtid_resume_point(point()), server_id=71)
 
     assert command == constants.Command.BINLOG_DUMP_GTID
     assert body[6:10] == bytes(4)
@@ -138,7 +138,7 @@ def test_accepting_a_gtid_gap_increments_the_source_epoch_for_the_same_server():
     """So that it is asked by set, and nothing joins the file before the gap."""
     state = RelayState()
     known = ReceiverSession(epoch=1, source_uuid=UUID)
-    assert state.apply(1, Command(receiver_session=known)).accepted
+    assert state.apply(1, Command(receiver_session=known)).is_accepted
     state.executed = gtids(f"{UUID}:1-4")
     assert plan_replication_session(state, config(), source_info(), new_epoch=False).epoch == 1
     state.accepted_gap = gtids(f"{UUID}:2")
@@ -201,7 +201,7 @@ def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
 )
 def test_unsuitable_source_is_refused_with_the_offending_setting_named(changed, words):
     """gtid_mode, binary log, flavor and identities are looked at before anything else."""
-    reason = unfit_source(source_info(**changed), own_id=99, own_uuid=OTHER)
+    reason = unfit_source(source_info(**changed), relay_server_id=99, relay_server_uuid=OTHER)
     assert words in reason and bool(reason) == bool(words), reason
 
 
@@ -209,16 +209,18 @@ def test_unsuitable_source_is_refused_with_the_offending_setting_named(changed, 
 def test_position_mode_accepts_any_gtid_mode(gtid_mode):
     """Sources go from one to the other while they run; what else must be fit still must."""
     known = source_info(gtid_mode=gtid_mode)
-    assert unfit_source(known, own_id=99, own_uuid=OTHER, mode="position") == ""
+    assert unfit_source(known, relay_server_id=99, relay_server_uuid=OTHER, mode="position") == ""
     without = dataclasses.replace(known, has_binlog=False)
-    assert "no binary log" in unfit_source(without, own_id=99, own_uuid=OTHER, mode="position")
+    assert "no binary log" in unfit_source(
+        without, relay_server_id=99, relay_server_uuid=OTHER, mode="position"
+    )
 
 
 def begun(mode):
     """The state of a relay that holds a file, begun in that mode."""
     state = RelayState()
     session = ReceiverSession(epoch=1, source_uuid=UUID, mode=mode)
-    assert state.apply(1, Command(receiver_session=session)).accepted
+    assert state.apply(1, Command(receiver_session=session)).is_accepted
     file = BinlogFile("bin.000001").begin()
     start = FileStart(created=file.created, server_version=file.version, checksum_algorithm=1)
     packets = packets_of([each.event for each in file.events])
@@ -235,7 +237,7 @@ def begun(mode):
         file_start=start,
     )
     changes = state.apply(2, Command(event_batch=batch))
-    assert changes.accepted, changes.reason
+    assert changes.is_accepted, changes.reason
     return state
 
 
@@ -247,7 +249,7 @@ def test_position_mode_resumes_only_from_the_same_server():
     assert plan_replication_session(begun("position"), wanted, strange, new_epoch=False).epoch == 1
     other = dataclasses.replace(strange, server_uuid=OTHER)
     last = begun("position").source
-    assert as_source(strange, GtidSet(), known=last, mode="position").pulls
+    assert as_source(strange, GtidSet(), known=last, mode="position").allows_replication
     assert as_source(other, GtidSet(), known=last, mode="position").code == "other-server"
     for first in ("gtid", ""):
         assert "started in mode gtid and cannot continue in mode p" in mode_change_problem(
@@ -266,7 +268,7 @@ def test_switching_to_gtid_mode_requires_a_stored_transaction_with_a_gtid():
         "gtids_by_position": f"{UUID}:5"
     }
     assert settings_for_new_session(state, config(mode="position"), lowest_version=9) == {}
-    with pytest.raises(SourceUnfitError, match="all members are upgraded"):
+    with pytest.raises(ReplicationImpossibleError, match="all members are upgraded"):
         settings_for_new_session(state, wanted, lowest_version=8)
     state.files[-1].start.previous_gtids = gtids(f"{UUID}:1-4").encode()
     assert "wrote GTIDs before the relay's first file" in mode_change_problem(state, wanted)
@@ -296,7 +298,7 @@ class Files:
     async def newest_binlog_end(self):
         return "bin.000009", 157
 
-    async def begins_empty(self):
+    async def is_oldest_binlog_empty(self):
         return self.is_empty
 
 
@@ -327,7 +329,9 @@ async def test_empty_relay_starts_by_gtid_set_unless_that_would_skip_the_first_b
 
 def test_the_sources_flavor_must_match_the_configuration_and_the_log():
     """One error names both, in either direction."""
-    reason = unfit_source(source_info(), own_id=99, own_uuid=OTHER, flavor="mariadb")
+    reason = unfit_source(
+        source_info(), relay_server_id=99, relay_server_uuid=OTHER, flavor="mariadb"
+    )
     assert reason == "the source is a mysql server (9.7.4), and a mariadb source is configured"
     assert (
         flavor_mismatch_problem("", config())
@@ -488,7 +492,7 @@ def test_the_epoch_increases_when_the_source_changes():
     plan = plan_replication_session(state, config(), source_info(), new_epoch=False)
     assert (plan.epoch, plan.start_set) == (1, gtids(f"{UUID}:1-2"))
     session = ReceiverSession(epoch=1, source_uuid=UUID, start_set=plan.start_set.encode())
-    assert state.apply(1, Command(receiver_session=session)).accepted
+    assert state.apply(1, Command(receiver_session=session)).is_accepted
 
     assert plan_replication_session(state, config(), source_info(), new_epoch=False).epoch == 1
     assert plan_replication_session(state, config(), source_info(), new_epoch=True).epoch == 2

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.servers.errors import SourceUnfitError
+from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.wire.tls import SourceTlsContextCache
 from tests.support.issued import authority_file, issue
 
@@ -24,7 +24,7 @@ def test_a_new_client_certificate_is_used_for_the_next_connection(tmp_path: Path
     second = contexts.context(tls)
     assert second is not first
     (state,) = contexts.states()
-    assert (state.use, state.file, state.problem) == ("source", str(cert), "")
+    assert (state.certificate_purpose, state.file, state.problem) == ("source", str(cert), "")
 
     key.write_text("")
     contexts.refresh([tls])
@@ -58,7 +58,7 @@ def test_a_missing_tls_file_is_shown_in_the_status_and_fails_the_connection(tmp_
     contexts.refresh([tls, TlsOptions(mode="disabled", ca="x"), TlsOptions()])
     (state,) = contexts.states()
     assert "missing.pem: No such file" in state.problem
-    with pytest.raises(SourceUnfitError, match="No such file"):
+    with pytest.raises(ReplicationImpossibleError, match="No such file"):
         contexts.context(tls)
     authority_file(tmp_path).rename(tmp_path / "missing.pem")
     contexts.refresh([tls])

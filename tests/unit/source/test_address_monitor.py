@@ -29,7 +29,7 @@ class Server:
 
     async def connects_within(self, seconds: float) -> bool:
         with trio.move_on_after(seconds) as scope:
-            await self.monitor.connection(self._connect, retry_seconds=10)
+            await self.monitor.connect_with_retries(self._connect, retry_seconds=10)
         return not scope.cancelled_caught
 
 
@@ -39,9 +39,11 @@ async def test_monitor_retries_a_refused_source_login_only_after_another_login_s
 ):
     server = Server(error)
     assert not await server.connects_within(300)
-    assert (server.logins, server.monitor.login.refusal) == (1, error)
+    assert (server.logins, server.monitor.login_retry_state.refusal) == (1, error)
     server.error = None
-    server.monitor.login.accepted(trio.current_time(), with_privilege=False)
+    server.monitor.login_retry_state.record_successful_login(
+        trio.current_time(), with_privilege=False
+    )
     assert await server.connects_within(5)
 
 
@@ -49,7 +51,9 @@ async def test_monitor_does_not_retry_a_refused_source_login_until_the_password_
     autojump_clock,
 ):
     server = Server(None)
-    server.monitor.login.refused(SourceLoginError("denied"), trio.current_time())
+    server.monitor.login_retry_state.record_refused_login(
+        SourceLoginError("denied"), trio.current_time()
+    )
     assert not await server.connects_within(300)
     assert server.logins == 0
     server.stored = SourceConfig()
@@ -58,12 +62,17 @@ async def test_monitor_does_not_retry_a_refused_source_login_until_the_password_
 
 async def test_a_revoked_privilege_stays_reported_and_does_not_stop_polling(autojump_clock):
     server = Server(None)
-    server.monitor.login.refused(SourcePrivilegeError("revoked"), trio.current_time())
+    server.monitor.login_retry_state.record_refused_login(
+        SourcePrivilegeError("revoked"), trio.current_time()
+    )
     assert await server.connects_within(5)
-    assert server.monitor.login.problem("db:1") is not None
+    assert server.monitor.login_retry_state.problem("db:1") is not None
 
 
 async def test_unreachable_server_is_retried_with_exponential_backoff(autojump_clock):
     server = Server(SourceUnreachableError("no answer"))
     assert not await server.connects_within(24)
-    assert (server.logins, server.monitor.login.refusal) == (5, None)  # at 0, 1, 3, 7, 15 s
+    assert (server.logins, server.monitor.login_retry_state.refusal) == (
+        5,
+        None,
+    )  # at 0, 1, 3, 7, 15 s

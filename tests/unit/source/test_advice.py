@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.servers.semi_sync import parse_semi_sync_state
 from kingbus.servers.survey import SourceSurvey
-from kingbus.source.choice.advice import Check, check_source_settings
+from kingbus.source.choice.advice import SettingCheckResult, check_source_settings
 from tests.support.source.server_info import source_info
 
 RIGHT = {
@@ -32,7 +32,7 @@ def checks(
     mode: str = "gtid",
     flavor: str = "",
     **changed: Any,
-) -> dict[str, Check]:
+) -> dict[str, SettingCheckResult]:
     """By name."""
     told = source_info(**{"clock": 1000, **changed})
     survey = replace(

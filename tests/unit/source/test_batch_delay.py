@@ -11,7 +11,7 @@ from kingbus.source.stream.batch_delay import (
     SMALL_BATCHES_IN_FLIGHT_MAX,
     STREAM_BATCH_DELAY_SECONDS_MAX,
     STREAMING_THRESHOLD_BYTES,
-    BatchTimer,
+    EventBatchTimer,
 )
 
 TRANSACTION = 400
@@ -26,7 +26,7 @@ def pause_after(gathering, count, now, *, in_flight=0, is_awaited=False, write_s
 
 def test_single_transaction_is_proposed_without_batching_delay():
     """However recent the last batch is, once that is applied."""
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     assert pause_after(gathering, TRANSACTION, 1.0) is None
     gathering.proposed(1.0)
     assert pause_after(gathering, TRANSACTION, 1.0) is None
@@ -35,18 +35,18 @@ def test_single_transaction_is_proposed_without_batching_delay():
 @pytest.mark.parametrize("in_flight", [1, 3])
 def test_later_transactions_do_not_extend_the_batching_delay_of_the_first(in_flight):
     """Later transactions do not make the first wait longer."""
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     gathering.proposed(0.0)
     due = in_flight * DELAY_PER_PENDING_BATCH_SECONDS
     for now in (0.001, 0.004):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=in_flight)
-        assert (pause.seconds, pause.is_for_stream) == (pytest.approx(due - now), False)
+        assert (pause.seconds, pause.is_source_streaming) == (pytest.approx(due - now), False)
     assert pause_after(gathering, 0, due, in_flight=in_flight) is None
 
 
 def test_batch_spacing_starts_only_after_a_slow_log_write_ends():
     """The spacing begins at its end, and nothing is left of it once the batch is applied."""
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     gathering.proposed(0.0)
     for now, write_seconds in ((0.005, 0.005), (0.025, 0.025), (0.035, 0.03)):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=write_seconds)
@@ -55,14 +55,14 @@ def test_batch_spacing_starts_only_after_a_slow_log_write_ends():
 
 
 def test_batching_delay_is_capped_when_the_leaders_disk_stalls():
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     gathering.proposed(0.0)
     now = DISK_WRITE_WAIT_SECONDS_MAX + DELAY_PER_PENDING_BATCH_SECONDS
     assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
 def test_small_batch_waits_while_the_in_flight_limit_is_reached():
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     gathering.proposed(0.0)
     assert (
         pause_after(gathering, TRANSACTION, 60.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX) is not None
@@ -72,25 +72,27 @@ def test_small_batch_waits_while_the_in_flight_limit_is_reached():
 
 def test_no_batching_delay_applies_when_no_events_were_received():
     """So that a source that has fallen silent is noticed."""
-    assert pause_after(BatchTimer(), 0, 1.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX) is None
+    assert pause_after(EventBatchTimer(), 0, 1.0, in_flight=SMALL_BATCHES_IN_FLIGHT_MAX) is None
 
 
 def test_a_burst_of_events_is_batched_until_it_ends():
-    gathering = BatchTimer()
+    gathering = EventBatchTimer()
     gathering.received(STREAMING_THRESHOLD_BYTES, 1.0)
-    assert pause_after(gathering, 10, 1.0).is_for_stream
-    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 1.001).is_for_stream
+    assert pause_after(gathering, 10, 1.0).is_source_streaming
+    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 1.001).is_source_streaming
     assert pause_after(gathering, TRANSACTION, 1.002) is None
 
 
 def test_batching_delay_for_a_continuous_event_stream_is_capped():
-    gathering = BatchTimer()
-    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 0.0).is_for_stream
+    gathering = EventBatchTimer()
+    assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, 0.0).is_source_streaming
     assert pause_after(gathering, STREAMING_THRESHOLD_BYTES, STREAM_BATCH_DELAY_SECONDS_MAX) is None
 
 
 def test_batching_does_not_delay_a_source_that_waits_for_an_acknowledgement():
-    assert pause_after(BatchTimer(), 10 * STREAMING_THRESHOLD_BYTES, 1.0, is_awaited=True) is None
+    assert (
+        pause_after(EventBatchTimer(), 10 * STREAMING_THRESHOLD_BYTES, 1.0, is_awaited=True) is None
+    )
 
 
 def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
@@ -101,14 +103,14 @@ def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
 
 
 def test_receiver_pauses_between_batches_unless_the_batch_interval_is_zero():
-    assert rest_after(BatchTimer(0.01), DISK_PAGE_BYTES) == 0.01
-    assert rest_after(BatchTimer(0.01), TRANSACTION) == 0.01 * SMALL_BATCH_INTERVAL_FACTOR
-    assert rest_after(BatchTimer(0.01)) is None
-    assert rest_after(BatchTimer(0), TRANSACTION) is None
+    assert rest_after(EventBatchTimer(0.01), DISK_PAGE_BYTES) == 0.01
+    assert rest_after(EventBatchTimer(0.01), TRANSACTION) == 0.01 * SMALL_BATCH_INTERVAL_FACTOR
+    assert rest_after(EventBatchTimer(0.01)) is None
+    assert rest_after(EventBatchTimer(0), TRANSACTION) is None
 
 
 def test_no_batch_pause_for_waiting_commits_large_transactions_or_a_backlog():
-    gathering = BatchTimer(0.01)
+    gathering = EventBatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None
     assert rest_after(gathering, BACKLOG_THRESHOLD_BYTES, TRANSACTION) is None

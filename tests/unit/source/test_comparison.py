@@ -7,11 +7,17 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import ReplicationGroup
-from kingbus.source.choice.candidates import compared
-from kingbus.source.choice.decision import Context, Proof, ServerReport, StoredState, decide
-from kingbus.source.choice.fitness import Judgement, rank_for_failover
+from kingbus.source.choice.candidates import examination_to_assessment
+from kingbus.source.choice.decision import (
+    HistoryComparison,
+    RelaySourceState,
+    ServerReport,
+    SourceDecisionContext,
+    decide_source_action,
+)
+from kingbus.source.choice.fitness import PromotionAssessment, rank_for_failover
 from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.inquiry import ExaminationResult
+from kingbus.source.choice.inquiry import ServerExamination
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
 
@@ -27,18 +33,22 @@ def relay(executed: str) -> RelayState:
 
 def judge(
     told: Any, state: RelayState, *, is_replica: bool, had: GtidSet | None = None
-) -> Judgement:
-    known = StoredState(
+) -> PromotionAssessment:
+    known = RelaySourceState(
         config=SourceConfig(addresses=["old:3306"]),
         choice=SourceChoice(address="old:3306", server_uuid=UUID),
         source=state.source,
         executed=state.executed,
-        needed=state.executed if had is None else had,
+        required_gtids=state.executed if had is None else had,
         is_empty=False,
     )
-    report = ServerReport(address=told.address, info=told, is_attached=is_replica, proof=Proof())
-    decision = decide(known, report, Context(is_failover=True))
-    return compared(ExaminationResult(known=known, report=report, decision=decision))
+    report = ServerReport(
+        address=told.address, info=told, replicates_from_relay=is_replica, proof=HistoryComparison()
+    )
+    decision = decide_source_action(known, report, SourceDecisionContext(is_failover=True))
+    return examination_to_assessment(
+        ServerExamination(relay_source_state=known, report=report, decision=decision)
+    )
 
 
 def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:
@@ -63,7 +73,7 @@ def test_failover_candidate_verdict_is_based_on_its_missing_and_extra_gtids(
     has: str, purged: str, verdict: str, missing: str, extra: str
 ) -> None:
     found = judge(candidate(has, purged=purged), relay(f"{UUID}:1-9"), is_replica=False)
-    assert (found.verdict, str(found.missing_set), str(found.extra_set)) == (
+    assert (found.verdict, str(found.missing_set), str(found.extra_gtids)) == (
         verdict,
         missing,
         extra,
@@ -91,7 +101,7 @@ def test_in_flight_commits_of_a_busy_source_are_not_reported_as_lost() -> None:
     )
     had = GtidSet.parse(f"{UUID}:1-8")
     found = judge(source, relay(f"{UUID}:1-9"), is_replica=False, had=had)
-    assert (found.verdict, str(found.missing_set), str(found.extra_set)) == ("ready", "", "")
+    assert (found.verdict, str(found.missing_set), str(found.extra_gtids)) == ("ready", "", "")
 
 
 def test_failover_candidate_without_log_bin_is_rated_unfit() -> None:
@@ -103,10 +113,16 @@ def test_mariadb_domain_is_missing_only_if_its_last_transaction_is_missing() -> 
     """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
     assert (
-        str(server_gtid_sets(told).lacking(GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None))
+        str(
+            server_gtid_sets(told).find_gtids_missing_at_server(
+                GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None
+            )
+        )
         == "0-1-8..9"
     )
-    assert not server_gtid_sets(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
+    assert not server_gtid_sets(told).find_gtids_missing_at_server(
+        GtidSet.parse("0-1-6,0-2-7"), None
+    )
 
 
 def test_candidates_are_ranked_by_fewest_missing_gtids() -> None:

@@ -5,8 +5,8 @@ import pytest
 from kingbus.binlog.event_types import EventType
 from kingbus.source.choice.content import (
     COMPARED_BYTES_MAX,
-    SampleReader,
     TransactionSample,
+    TransactionSampleBuilder,
     compute_fingerprint,
     is_different_transaction,
     matches_fingerprint,
@@ -36,8 +36,8 @@ def rows(
 def read(parts: list, *, time: int = 1_700_000_000, version: str = "5.7.44") -> TransactionSample:
     file = BinlogFile("bin.000001", version=OLD, created=time).transaction(bytes(16), 1, parts)
     first, *rest = (each.event[:-4] for each in file.events)
-    reader = SampleReader(first, server_version=version)
-    all(map(reader.take, rest))
+    reader = TransactionSampleBuilder(first, server_version=version)
+    all(map(reader.add_event, rest))
     return reader.sample
 
 
@@ -89,7 +89,7 @@ def test_transaction_comparison_reads_only_the_first_bytes_of_a_large_transactio
     data = bytes(range(250)) * 4000
     many = read([BEGIN, *rows(*(data[at : at + 8000] for at in range(0, len(data), 8000))), XID])
     one = read([BEGIN, *rows(data), XID])
-    assert not many.is_whole and len(one.changes[0].data) == COMPARED_BYTES_MAX
+    assert not many.is_complete and len(one.changes[0].data) == COMPARED_BYTES_MAX
     assert not is_different_transaction(many, one, is_origin=False)
     assert is_different_transaction(many, read([BEGIN, *rows(b"x" + data), XID]), is_origin=False)
 

@@ -10,21 +10,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.codes import Code
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import (
     DECISION_TABLE_ROWS,
-    Context,
-    Decision,
+    HistoryComparison,
     OldSourceReport,
-    Proof,
+    RelaySourceState,
     ServerReport,
-    StoredState,
-    decide,
+    SourceDecision,
+    SourceDecisionContext,
+    decide_source_action,
     find_missing_gtids,
     find_possibly_errant_gtids,
     wants_replica_as_source,
@@ -34,7 +34,7 @@ from kingbus.source.choice.records import derive_source_choice
 from tests.support.source.server_info import source_info
 
 A, B, C = (str(UUID(int=number)) for number in (0xA, 0xB, 0xC))
-SAME = Proof()
+SAME = HistoryComparison()
 
 
 def server(uuid: str, has: str = f"{A}:1-5", purged: str = "", **more: Any) -> SourceInfo:
@@ -54,12 +54,12 @@ def asked(
     differing: str = "",
     domains: frozenset[int] = frozenset(),
     is_attached: bool = False,
-    proof: Proof | None = SAME,
+    proof: HistoryComparison | None = SAME,
     **context: Any,
-) -> Decision:
+) -> SourceDecision:
     """The relay has `has`, and pulls from `source`."""
     executed = GtidSet.parse(has) if isinstance(has, str) else has
-    known = StoredState(
+    known = RelaySourceState(
         config=SourceConfig(addresses=["a:1", "b:1", "c:1"], **config or {}),
         choice=SourceChoice(
             **{
@@ -71,19 +71,23 @@ def asked(
         ),
         source=ReceiverSession(source_uuid=source),
         executed=executed,
-        needed=GtidSet.parse(had) if had else executed,
+        required_gtids=GtidSet.parse(had) if had else executed,
         purged=GtidSet.parse(purged),
         is_empty=False,
         live_domains=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
     )
-    report = ServerReport(address=told.address, info=told, is_attached=is_attached, proof=proof)
-    return decide(known, report, Context(**context))
+    report = ServerReport(
+        address=told.address, info=told, replicates_from_relay=is_attached, proof=proof
+    )
+    return decide_source_action(known, report, SourceDecisionContext(**context))
 
 
-def failed(error: Exception) -> Decision:
-    known = StoredState(config=SourceConfig(), choice=SourceChoice())
-    return decide(known, ServerReport(address="a:1", failure=error), Context())
+def failed(error: Exception) -> SourceDecision:
+    known = RelaySourceState(config=SourceConfig(), choice=SourceChoice())
+    return decide_source_action(
+        known, ServerReport(address="a:1", failure=error), SourceDecisionContext()
+    )
 
 
 REPLACED = {"source": B, "choice": {"reason": "failover", "retired": [{"server_uuid": A}]}}
@@ -119,27 +123,27 @@ EXAMPLES = {
     ),
     "stray": lambda: asked(server(B, f"{A}:1-4", replication="none"), **NAMED),
     "lagging": lambda: asked(server(B, f"{A}:1-4"), **NAMED, is_attached=True),
-    "uncompared": lambda: asked(server(B), **NAMED, proof=None, resumes=True),
+    "uncompared": lambda: asked(server(B), **NAMED, proof=None, resumes_in_last_file=True),
     "lost": lambda: asked(server(A, f"{A}:1-4")),
-    "differs": lambda: asked(server(A), proof=Proof(replaced=ONE)),
-    "abandoned": lambda: asked(server(B), **NAMED, proof=Proof(abandoned=str(ONE))),
-    "unproven": lambda: asked(server(B), **NAMED, proof=Proof(refusal="no")),
+    "differs": lambda: asked(server(A), proof=HistoryComparison(conflicting_gtids=ONE)),
+    "abandoned": lambda: asked(server(B), **NAMED, proof=HistoryComparison(abandoned=str(ONE))),
+    "unproven": lambda: asked(server(B), **NAMED, proof=HistoryComparison(refusal="no")),
     "peer": lambda: asked(
         server(B, read_only=True), choice={"is_replica": True}, health="doubtful"
     ),
     "moved": lambda: asked(server(B, address="a:1"), health="doubtful"),
     "promoted": lambda: asked(server(B), health="lost"),
     "failover": lambda: asked(server(A), **REPLACED, **NAMED),
-    "source": lambda: asked(server(A), proof=None, resumes=True),
+    "source": lambda: asked(server(A), proof=None, resumes_in_last_file=True),
 }
 
 
 def test_filtered_client_using_the_sources_uuid_does_not_stop_the_receiver() -> None:
-    assert asked(server(A), choice=FILTERED).pulls
+    assert asked(server(A), choice=FILTERED).allows_replication
 
 
 def test_source_selection_table_has_exactly_one_row_per_decision_code() -> None:
-    assert [row.code for row in DECISION_TABLE_ROWS] == list(Code)
+    assert [row.code for row in DECISION_TABLE_ROWS] == list(SourceDecisionCode)
 
 
 @pytest.mark.parametrize(
@@ -150,7 +154,7 @@ def test_each_source_selection_rule_gives_the_expected_action_for_its_example(
 ) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
-    assert bool(decision.text) != decision.pulls
+    assert bool(decision.text) != decision.allows_replication
     assert decision.hint or action != "stop" or code in {"refused", "unfit"}
 
 
@@ -172,7 +176,7 @@ def test_each_source_selection_rule_gives_the_expected_action_for_its_example(
 def test_relay_switches_source_only_to_a_promoted_server(
     told: SourceInfo, health: str, is_taken: bool
 ) -> None:
-    assert asked(told, health=health).pulls == is_taken
+    assert asked(told, health=health).allows_replication == is_taken
 
 
 def test_old_source_is_reused_only_if_it_has_the_newer_sources_transactions() -> None:
@@ -180,24 +184,30 @@ def test_old_source_is_reused_only_if_it_has_the_newer_sources_transactions() ->
     assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
     assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
     # The successor's first transaction arrives while the retired server is being asked.
-    assert not asked(server(A), **REPLACED, has=later, had=f"{A}:1-5", health="lost").pulls
+    assert not asked(
+        server(A), **REPLACED, has=later, had=f"{A}:1-5", health="lost"
+    ).allows_replication
     assert asked(server(A, f"{A}:1-6"), **REPLACED, health="demoted").code == "second-writer"
     by_itself = {"reason": "promoted", "retired": [{"server_uuid": A}]}
-    assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted").pulls
+    assert asked(
+        server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted"
+    ).allows_replication
 
 
 def test_relay_switches_between_replicas_only_if_it_follows_a_replica_without_semi_sync() -> None:
     reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
     assert asked(reader, choice=on_purpose, health="lost").code == "peer"
     assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
-    assert not asked(reader, choice=on_purpose).pulls
-    assert not asked(reader, choice=on_purpose, config={"semi_sync": True}, health="lost").pulls
-    assert not asked(reader, choice=on_purpose, health="lost", is_attached=True).pulls
+    assert not asked(reader, choice=on_purpose).allows_replication
+    assert not asked(
+        reader, choice=on_purpose, config={"semi_sync": True}, health="lost"
+    ).allows_replication
+    assert not asked(reader, choice=on_purpose, health="lost", is_attached=True).allows_replication
 
 
 def test_accept_unproven_expires_once_the_server_has_sent_a_new_transaction() -> None:
     trusted = {"choice": {"unproven_at": 5}, "proof": None}
-    assert asked(server(A), **trusted).pulls
+    assert asked(server(A), **trusted).allows_replication
     assert asked(server(A, f"{A}:1-6"), has=f"{A}:1-6", **trusted).code == "uncompared"
 
 
@@ -208,10 +218,10 @@ def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_accepted() -> No
     relay = {"source": two, "has": "1-1-100,2-2-500", "config": {"flavor": "mariadb"}}
     retired = {"reason": "failover", "retired": [{"server_uuid": one}]}
     assert asked(old, **relay, choice=retired, health="lost").code == "retired"
-    assert asked(old, **relay, **NAMED).pulls
+    assert asked(old, **relay, **NAMED).allows_replication
     assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "lagging"
-    seeded = replace(old, applied=Position.parse("2-2-500"))
-    assert asked(seeded, **relay, **NAMED, domains=frozenset({1, 2})).pulls
+    seeded = replace(old, applied=MariadbGtidPosition.parse("2-2-500"))
+    assert asked(seeded, **relay, **NAMED, domains=frozenset({1, 2})).allows_replication
 
 
 def mariadb(number: int, has: str, **more: Any) -> SourceInfo:
@@ -220,7 +230,7 @@ def mariadb(number: int, has: str, **more: Any) -> SourceInfo:
     )
 
 
-def from_mariadb(told: SourceInfo, *runs: tuple[int, int, int]) -> Decision:
+def from_mariadb(told: SourceInfo, *runs: tuple[int, int, int]) -> SourceDecision:
     """An operator names a server. The relay has these numbers of these servers, from server 1."""
     has = GtidSet()
     for number, first, last in runs:
@@ -271,7 +281,9 @@ def test_mariadb_candidate_missing_a_replica_local_write_is_refused_despite_late
     assert decision.code == "stray"
     assert decision.hint.endswith("give-up 0-1-9..9")
     assert "replica sql" not in decision.hint
-    assert from_mariadb(told, (1, 1, 5), (2, 6, 19)).pulls, "it may be from a later backup"
+    assert from_mariadb(told, (1, 1, 5), (2, 6, 19)).allows_replication, (
+        "it may be from a later backup"
+    )
 
 
 @pytest.mark.parametrize(
@@ -281,17 +293,17 @@ def test_mariadb_candidate_missing_a_replica_local_write_is_refused_despite_late
 def test_transactions_that_mariadb_replicated_but_did_not_log_count_as_purged(
     applied: int, state: str, code: str
 ) -> None:
-    told = mariadb(2, state, applied=Position.parse(f"0-1-{applied}"))
+    told = mariadb(2, state, applied=MariadbGtidPosition.parse(f"0-1-{applied}"))
     assert from_mariadb(told, (1, 1, 5)).code == code
 
 
 def test_mariadb_gtids_covered_by_an_accepted_gap_are_not_counted_as_missing() -> None:
     """A purged position stands for all numbers up to it, also those of other servers."""
     has = GtidSet.parse("0-1-64,0-3-80")
-    known = StoredState(
+    known = RelaySourceState(
         config=SourceConfig(flavor="mariadb"),
         choice=SourceChoice(),
-        needed=has,
+        required_gtids=has,
         purged=GtidSet.parse("0-3-77"),
     )
     assert not find_missing_gtids(known, mariadb(2, "0-3-80"))
@@ -304,14 +316,20 @@ def test_relay_switches_from_a_demoted_source_once_the_new_primary_commits_a_wri
     )
     now = {"has": both, "health": "demoted", "former": former}
     assert asked(server(B, both), **now).code == "standby"
-    assert asked(server(B, both), **now, has_committed=GtidSet.parse(f"{B}:2")).code == "promoted"
+    assert (
+        asked(server(B, both), **now, gtids_written_while_watched=GtidSet.parse(f"{B}:2")).code
+        == "promoted"
+    )
 
 
 def test_replica_that_commits_its_own_transactions_is_reported_as_a_second_writer() -> None:
     told = server(B, f"{A}:1-5,{B}:1-2", replication="running")
     now = {"former": OldSourceReport(address="a:1", info=server(A, replication="stopped"))}
     assert asked(told, **now).code == "standby"
-    assert asked(told, **now, has_committed=GtidSet.parse(f"{B}:2")).code == "second-writer"
+    assert (
+        asked(told, **now, gtids_written_while_watched=GtidSet.parse(f"{B}:2")).code
+        == "second-writer"
+    )
 
 
 # A model of an estate ---------------------------------------------------------------------------
@@ -375,26 +393,28 @@ class Estate:
         )
         return told if at.is_up else None
 
-    def ask(self, at: Server, *, is_failover: bool = False) -> Decision:
+    def ask(self, at: Server, *, is_failover: bool = False) -> SourceDecision:
         """Decide on a server, and store what follows."""
-        known = StoredState(
+        known = RelaySourceState(
             config=SourceConfig(addresses=["a:1", "b:1", "c:1"]),
             choice=self.choice,
             source=ReceiverSession(source_uuid=self.last_source),
             executed=set_of(self.history),
-            needed=set_of(self.history),
+            required_gtids=set_of(self.history),
             is_empty=False,
         )
         told, source = self.info(at), self.source
         if told is None:
             return failed(SourceUnreachableError("down"))
         report = ServerReport(
-            address=told.address, info=told, is_attached=at.upstream is self and not at.is_stopped
+            address=told.address,
+            info=told,
+            replicates_from_relay=at.upstream is self and not at.is_stopped,
         )
         health = "doubtful" if source.read_only else "working"
         if source.upstream is not None and not source.is_stopped and not self.choice.is_replica:
             health = "demoted"
-        context = Context(
+        context = SourceDecisionContext(
             health=health if source.is_up else "lost",
             is_failover=is_failover,
             is_stalled=True,
@@ -404,33 +424,33 @@ class Estate:
                 is_attached=source.upstream is self,
             ),
         )
-        decision = decide(known, report, context)
+        decision = decide_source_action(known, report, context)
         if decision.code == "uncompared":
             report = replace(report, proof=self.proof(at, find_possibly_errant_gtids(known, told)))
-            decision = decide(known, report, context)
-        if decision.pulls:
+            decision = decide_source_action(known, report, context)
+        if decision.allows_replication:
             self.choice = derive_source_choice(known, report, decision)
         return decision
 
-    def proof(self, at: Server, suspects: GtidSet) -> Proof:
+    def proof(self, at: Server, suspects: GtidSet) -> HistoryComparison:
         theirs = {each[:2]: each for each in at.history}
         other = [each for each in self.history if theirs.get(each[:2], each) != each]
         if self.history[-1] not in at.history:
-            return Proof(replaced=set_of(other))
+            return HistoryComparison(conflicting_gtids=set_of(other))
         before = set_of(at.history[: at.history.index(self.history[-1])])
         own = [each for each in self.history if each[0] == at.uuid][-1:]
-        return Proof(
+        return HistoryComparison(
             errant=before.intersect(suspects),
-            replaced=set_of(other if set(own) & set(other) else []),
+            conflicting_gtids=set_of(other if set(own) & set(other) else []),
         )
 
-    def settle(self) -> list[Decision]:
+    def settle(self) -> list[SourceDecision]:
         """Let everything replicate; returns the last decision on each server."""
         for _ in range(3):
             for each in self.servers:
                 each.fetch()
             decisions = [self.ask(each) for each in self.servers]
-            if self.ask(self.source).pulls:
+            if self.ask(self.source).allows_replication:
                 self.last_source, has = self.source.uuid, set(self.history)
                 self.history += [each for each in self.source.history if each not in has]
                 assert self.history == self.source.history, "replicas differ from the source"
@@ -444,7 +464,7 @@ class Estate:
         old.read_only |= old.is_up
         if tells_relay:
             self.settle()
-            if not self.ask(new, is_failover=True).pulls:
+            if not self.ask(new, is_failover=True).allows_replication:
                 old.read_only = False
                 return
             assert not old.is_up or self.source is not old, "it has changed"
@@ -500,7 +520,7 @@ def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
     estate.write(estate.primary)
     decisions = estate.settle()
     is_green = (
-        estate.ask(estate.source).pulls
+        estate.ask(estate.source).allows_replication
         and not estate.source.read_only
         and all(each.action != "stop" for each in decisions)
     )
@@ -530,9 +550,11 @@ def test_source_reached_at_a_new_address_keeps_its_primary_or_replica_role(
     reason: str, *, was_replica: bool
 ) -> None:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
-    known = StoredState(config=SourceConfig(), choice=choice)
+    known = RelaySourceState(config=SourceConfig(), choice=choice)
     report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
-    moved = derive_source_choice(known, report, Decision(action="change", code=Code.PEER))
+    moved = derive_source_choice(
+        known, report, SourceDecision(action="change", code=SourceDecisionCode.PEER)
+    )
     assert (moved.address, moved.is_replica) == ("a:1", was_replica)
     assert not wants_replica_as_source(replace(known, choice=moved))
 
@@ -541,6 +563,6 @@ def test_receiver_keeps_a_working_source_address_if_the_same_server_has_a_second
     """A read-only one is doubtful under both, and a change would call its promotion off."""
     twin = server(A, address="b:1", read_only=True)
     assert asked(twin, health="doubtful").code == "peer"
-    assert not asked(twin, health="doubtful", resumes=True).pulls
+    assert not asked(twin, health="doubtful", resumes_in_last_file=True).allows_replication
     switched = {"promotion": {"state": "switched", "candidate": "a:1"}}
-    assert not asked(twin, health="doubtful", choice=switched).pulls
+    assert not asked(twin, health="doubtful", choice=switched).allows_replication

@@ -7,27 +7,31 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
-from kingbus.servers.privileges import UNRESTRICTED
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.source.choice.fitness import Judgement, judge, rank_for_failover
-from kingbus.state.instances import ROLE_SEEDING, Instance
+from kingbus.source.choice.fitness import (
+    PromotionAssessment,
+    assess_promotion_fitness,
+    rank_for_failover,
+)
+from kingbus.state.instances import ROLE_SEEDING, DatabaseInstance
 
-ENTRY = Instance(address="b:1", identity="b", may_promote=True)
+ENTRY = DatabaseInstance(address="b:1", identity="b", may_promote=True)
 LINK = ReplicaStatus(address="relay:1", receives="Yes", applies=True)
-FACTS = Facts(
+FACTS = DatabaseServerFacts(
     address="b:1",
-    dialect=Dialect.of_server("8.4.2"),
+    dialect=Dialect.from_version_string("8.4.2"),
     uuid="b",
     server_id=2,
     executed=GtidSet(),
-    grants=UNRESTRICTED,
+    grants=ALL_PRIVILEGES_GRANTS,
     links=(LINK,),
 )
-READY = Judgement(address="b:1", verdict="ready", server_uuid="b")
+READY = PromotionAssessment(address="b:1", verdict="ready", server_uuid="b")
 
 
-def linked(**changes: Any) -> dict[str, Facts]:
+def linked(**changes: Any) -> dict[str, DatabaseServerFacts]:
     return {"facts": replace(FACTS, links=(replace(LINK, **changes),))}
 
 
@@ -58,22 +62,22 @@ def test_each_server_state_gets_the_expected_promotion_verdict(
     changes: dict[str, Any], wanted: str
 ) -> None:
     given: dict[str, Any] = {"entry": ENTRY, "facts": FACTS, "decision": READY} | changes
-    found = judge(**given, ours=frozenset({"relay:1"}))
+    found = assess_promotion_fitness(**given, ours=frozenset({"relay:1"}))
     assert (found.code or found.verdict) == wanted
     assert found.is_promotable == (wanted in {"ready", "behind"})
 
 
 def test_the_lag_of_a_replica_that_cannot_connect_is_unknown() -> None:
     facts = linked(receives="Connecting", receive_error=ThreadError(2003))["facts"]
-    found = judge(ENTRY, facts, READY, ours=frozenset({"relay:1"}))
+    found = assess_promotion_fitness(ENTRY, facts, READY, ours=frozenset({"relay:1"}))
     assert found.is_promotable
     assert (found.seconds_behind, found.reason) == (None, "b:1 cannot connect to relay:1")
 
 
 def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> None:
-    newer = Judgement(address="a:1", verdict="ready", version="9.7.4")
-    patched = Judgement(address="b:1", verdict="ready", version="8.4.6")
-    lagging = Judgement(address="c:1", verdict="behind", version="8.4.2")
+    newer = PromotionAssessment(address="a:1", verdict="ready", version="9.7.4")
+    patched = PromotionAssessment(address="b:1", verdict="ready", version="8.4.6")
+    lagging = PromotionAssessment(address="c:1", verdict="behind", version="8.4.2")
     assert rank_for_failover([newer, lagging, patched])[:2] == [patched, lagging]
     only, _ = rank_for_failover([replace(lagging, verdict="unfit"), newer])
     assert only.is_promotable
@@ -95,6 +99,6 @@ def test_candidate_with_a_newer_server_version_ranks_last_and_is_flagged() -> No
 def test_candidate_with_the_highest_failover_priority_ranks_first_unless_it_lags(
     first, second, best
 ):
-    ready = Judgement(verdict="ready", version="8.4.2")
+    ready = PromotionAssessment(verdict="ready", version="8.4.2")
     candidates = [replace(ready, address="a", **first), replace(ready, address="b", **second)]
     assert rank_for_failover(candidates)[0].address == best

@@ -12,8 +12,11 @@ from kingbus.servers.group import (
 )
 
 A, B, C = ("50b5308f-e4f4-11f1-a9f2-02fc0000000" + each for each in "abc")
-NONE, STOPPED = ReplicationGroup(members=()), ReplicationGroup(members=(), is_left=True)
-OUTSIDE = ReplicationGroup(members=(), is_outside=True)
+NONE, STOPPED = (
+    ReplicationGroup(members=()),
+    ReplicationGroup(members=(), is_stopped_and_read_only=True),
+)
+OUTSIDE = ReplicationGroup(members=(), is_writable_outside_group=True)
 CONFIG = SourceConfig(addresses=["10.0.0.1:3306"])
 
 

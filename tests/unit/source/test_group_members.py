@@ -8,10 +8,10 @@ import pytest
 
 from kingbus.mysql import programs
 from kingbus.source.choice import inquiry
-from kingbus.source.choice.decision import Context
+from kingbus.source.choice.decision import SourceDecisionContext
 from kingbus.source.monitor import group_role, watch
 from kingbus.sql import system_variables
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.source_list import ReplicaFailoverNode
 from tests.support.source import scripted_source
 from tests.support.source.scripted_source import (
     A_TEXT,
@@ -27,7 +27,7 @@ from tests.support.source.scripted_source import (
 def see(source: ScriptedSource, members: list[ScriptedSource], *, is_cut_off: bool = False) -> None:
     """What a member tells of its group. One that is cut off cannot reach the others."""
     source.properties.nodes = [
-        SourceNode(
+        ReplicaFailoverNode(
             name=each.address,
             host="127.0.0.1",
             port=int(each.address.rpartition(":")[2]),
@@ -60,7 +60,7 @@ def _asks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inquiry, "LAG_PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(programs, "is_server", lambda attributes: True)
     monkeypatch.setattr(
-        scripted_source, "SHORT", replace(scripted_source.SHORT, operator_retry=3600)
+        scripted_source, "SHORT", replace(scripted_source.SHORT, error_retry_delay_seconds=3600)
     )
 
 
@@ -92,10 +92,14 @@ async def test_receiver_resumes_automatically_when_the_group_regains_its_majorit
     async with pulling_from_a_group() as (pull, first, other):
         for each in (first, other):
             see(each, [first, other], is_cut_off=True)
-        await pull.until(lambda: pull.receiver.status().code == "cut-off")
+        await pull.until(lambda: pull.receiver.status().decision_code == "cut-off")
         await pull.until_status("connecting", f"{other.address}: it is UNREACHABLE")
-        login = inquiry.Login(config=pull.config(first.address), address=first.address)
-        (found,) = await pull.receiver.candidates.compare([login], Context(is_failover=True))
+        login = inquiry.SourceLoginParameters(
+            config=pull.config(first.address), address=first.address
+        )
+        (found,) = await pull.receiver.candidates.rank_failover_candidates(
+            [login], SourceDecisionContext(is_failover=True)
+        )
         assert found.verdict == "unreachable"
         for each in (first, other):
             see(each, [first, other])
@@ -108,7 +112,9 @@ async def test_writable_server_that_left_the_group_is_not_chosen_automatically(
     """Not even if no other answers; only if an operator chooses it, and then it is no member."""
     for name, value in {"super_read_only": "OFF", "group_replication_group_name": "g"}.items():
         monkeypatch.setitem(
-            system_variables.TABLE, name, system_variables._constant_variable(value)
+            system_variables.SYSTEM_VARIABLE_DEFINITIONS,
+            name,
+            system_variables._constant_variable(value),
         )
     async with pulling_from_a_group() as (pull, first, other):
         see(first, [])

@@ -4,12 +4,16 @@ import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, make_domain_server_key, split_domain_server_key
+from kingbus.binlog.mariadb_gtid import (
+    MariadbGtidPosition,
+    make_domain_server_key,
+    split_domain_server_key,
+)
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.source.choice.content import TransactionSample, is_different_transaction
 from kingbus.source.choice.flavors import server_gtid_sets
 from kingbus.source.choice.history import (
-    Difference,
+    DivergenceKind,
     HistoryDiffersError,
     describe_divergence_remedies,
     differing,
@@ -154,7 +158,11 @@ def stamped(original: int, immediate: int | None = None) -> TransactionSample:
 
 def test_original_commit_timestamp_is_parsed_with_or_without_an_immediate_timestamp() -> None:
     """Told once where both times are one, else behind the server's own."""
-    assert stamped(17).committed == stamped(17, immediate=99).committed == 17
+    assert (
+        stamped(17).original_commit_microseconds
+        == stamped(17, immediate=99).original_commit_microseconds
+        == 17
+    )
 
 
 @pytest.mark.parametrize(
@@ -257,7 +265,7 @@ def test_mariadb_divergence_gap_contains_only_gtids_past_each_domains_end(
 def test_history_divergence_error_names_the_lost_gtids_and_each_remedy() -> None:
     """In one line, whoever shows it."""
     text = HistoryDiffersError(
-        differing(source_info(), Difference.LOST, gtids(f"{SOURCE}:4"))
+        differing(source_info(), DivergenceKind.LOST, gtids(f"{SOURCE}:4"))
     ).explain()
     assert text.startswith("db:3306 no longer has transactions that the relay received from it: ")
     for way in ("source failover --to", "source start", f"source accept-gap {SOURCE}:4"):
@@ -266,12 +274,14 @@ def test_history_divergence_error_names_the_lost_gtids_and_each_remedy() -> None
 
 def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number() -> None:
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
-    had, position = GtidSet.parse("0-1-5,0-2-4..9"), Position.parse("0-1-5")
+    had, position = GtidSet.parse("0-1-5,0-2-4..9"), MariadbGtidPosition.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))
-    assert not server_gtid_sets(primary).lacking(had, None, position)
+    assert not server_gtid_sets(primary).find_gtids_missing_at_server(had, None, position)
     assert not server_gtid_sets(primary).find_irrecoverable_gtids(had, None, position)
     other = mariadb_info(gtid_executed=GtidSet.parse("0-1-4,0-2-9"))
-    assert str(server_gtid_sets(other).lacking(had, None, position)) == "0-1-5..5"
+    assert (
+        str(server_gtid_sets(other).find_gtids_missing_at_server(had, None, position)) == "0-1-5..5"
+    )
     assert str(server_gtid_sets(other).find_irrecoverable_gtids(had, None, position)) == "0-1-5..5"
     for purged, before, gap in (
         ("0-1-7", "", "0-1-6..7"),
@@ -279,14 +289,18 @@ def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number()
         ("0-3-2", "", ""),
         ("0-3-20", "0-3-20", ""),
     ):
-        told = mariadb_info(gtid_purged=GtidSet.parse(purged), position=Position.parse("0-1-8"))
+        told = mariadb_info(
+            gtid_purged=GtidSet.parse(purged), position=MariadbGtidPosition.parse("0-1-8")
+        )
         assert (
             str(server_gtid_sets(told).find_purged_missing_gtids(had, GtidSet.parse(before))) == gap
         )
 
 
-@pytest.mark.parametrize("kind", Difference)
-def test_divergence_record_from_an_older_release_yields_the_same_remedies(kind: Difference) -> None:
+@pytest.mark.parametrize("kind", DivergenceKind)
+def test_divergence_record_from_an_older_release_yields_the_same_remedies(
+    kind: DivergenceKind,
+) -> None:
     record = differing(source_info(), kind, gtids(f"{OTHER}:4"))
     released, reworded = copy_protobuf_message(record), copy_protobuf_message(record)
     released.ClearField("kind")
@@ -308,7 +322,7 @@ def test_divergence_record_serializes_identically_on_members_without_the_kind_fi
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file)
     released = message_factory.GetMessageClass(pool.FindMessageTypeByName(message.name))
-    record = differing(source_info(), Difference.EMPTIED, gtids(f"{OTHER}:4"))
+    record = differing(source_info(), DivergenceKind.EMPTIED, gtids(f"{OTHER}:4"))
     record.channel, record.settled = 1, True
     data, kept = record.SerializeToString(deterministic=True), released()
     kept.CopyFrom(released.FromString(data))

@@ -19,7 +19,7 @@ from tests.support.admin.fakes import Pair
 CONFIG = SourceConfig(addresses=["a:1"], started=True, semi_sync=True)
 ON = SemiSync(word="source", settings={"enabled": "ON"}, clients=1)
 OFF = replace(ON, settings={"enabled": "OFF"})
-USED = AcknowledgedPosition(is_used=True, file="bin.1", position=4)
+USED = AcknowledgedPosition(source_waits_for_acks=True, file="bin.1", position=4)
 
 
 @pytest.mark.parametrize("version", [12, 13])
@@ -30,7 +30,7 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
     pair = Pair()
     state, receiver = pair.shared.state, pair.n1.receiver
     state.members[pair.n2.node.id] = MemberAttributes(command_version=version)
-    await receiver.records.choose(SourceChoice(address="a:1"))
+    await receiver.records.store_source_choice(SourceChoice(address="a:1"))
     facts = SessionSnapshot(address="a:1")
     keeper = SafetyRecorder(
         receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True
@@ -57,11 +57,13 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
     ]
     for semi_sync, quiet, _ in story:
         await trio.sleep(1)
-        pulses = (*facts.pulses, SourcePoll(read_only=False, semi_sync=semi_sync))
+        pulses = (*facts.recent_source_polls, SourcePoll(read_only=False, semi_sync=semi_sync))
         facts = replace(
-            facts, pulses=pulses, dump=DumpProgress(quiet_seconds=quiet, acknowledged=USED)
+            facts,
+            recent_source_polls=pulses,
+            dump=DumpProgress(seconds_since_idle_heartbeat=quiet, acknowledged_position=USED),
         )
-        await keeper.note()
+        await keeper.record_latest_poll()
         found.append(logged())
     is_kept = version == 13
     assert found == [wanted if is_kept else "" for _, _, wanted in story]

@@ -21,11 +21,16 @@ def test_each_commit_confirmed_without_semi_sync_is_reported_once(
     counters: list[int], reported: list[tuple[int | None, int]]
 ) -> None:
     lapses = AsyncCommitTracker()
-    found = [lapses.note("db:1", "a", counter, second) for second, counter in enumerate(counters)]
-    assert [(each.commits, each.total) for each in found if each] == reported
+    found = [
+        lapses.record_counter_reading("db:1", "a", counter, second)
+        for second, counter in enumerate(counters)
+    ]
+    assert [(each.new_commit_count, each.total_commit_count) for each in found if each] == reported
 
 
 def test_async_commit_counter_restarts_when_the_server_uuid_changes() -> None:
     lapses = AsyncCommitTracker()
-    lapses.note("db:1", "a", 3, 0)
-    assert str(lapses.note("db:1", "b", 5, 1)).startswith("db:1 has confirmed 5 commits")
+    lapses.record_counter_reading("db:1", "a", 3, 0)
+    assert str(lapses.record_counter_reading("db:1", "b", 5, 1)).startswith(
+        "db:1 has confirmed 5 commits"
+    )

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
-from kingbus.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS, LoginCheck
+from kingbus.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS, LoginRetryState
 
 
 @pytest.mark.parametrize(
@@ -17,28 +17,28 @@ from kingbus.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS, L
 def test_login_refusal_is_reported_until_a_login_succeeds(
     error: SourceRefusedError, code: str, pause: float
 ) -> None:
-    check = LoginCheck(retry_seconds=60, privilege_at=0)
-    check.refused(error, 0)
+    check = LoginRetryState(retry_seconds=60, next_privilege_check_time=0)
+    check.record_refused_login(error, 0)
     assert check.retry_at == 60
-    check.refused(error, 60)
+    check.record_refused_login(error, 60)
     assert check.retry_at == 60 + pause
     problem = check.problem("db:3306")
     assert problem is not None
     assert problem.code == code
 
-    check.accepted(check.retry_at, with_privilege=True)
+    check.record_successful_login(check.retry_at, with_privilege=True)
     assert check.problem("db:3306") is None
-    assert check.privilege_at > check.retry_at
+    assert check.next_privilege_check_time > check.retry_at
 
 
 def test_retry_interval_grows_after_each_wrong_password() -> None:
-    check = LoginCheck(retry_seconds=60, privilege_at=0)
+    check = LoginRetryState(retry_seconds=60, next_privilege_check_time=0)
     pauses = []
     for _ in range(5):
-        check.refused(SourceLoginError("denied"), 0)
+        check.record_refused_login(SourceLoginError("denied"), 0)
         pauses.append(check.retry_at)
     assert pauses == [60, 3600, 6 * 3600, 86400, 86400]
 
-    check.accepted(0, with_privilege=False)
-    check.refused(SourceLoginError("denied"), 0)
+    check.record_successful_login(0, with_privilege=False)
+    check.record_refused_login(SourceLoginError("denied"), 0)
     assert check.retry_at == 60

@@ -19,8 +19,12 @@ from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import SessionOverError
-from kingbus.source.stream.pump import FAST_PATH_SLICE_SECONDS, Pump, ReserveFullError
-from kingbus.state.command import COMMAND_VERSION, SOURCE_SKIP_VERSION
+from kingbus.source.stream.pump import (
+    FAST_PATH_METRICS_INTERVAL_SECONDS,
+    BinlogDumpReader,
+    ReserveFullError,
+)
+from kingbus.state.command import COMMAND_VERSION, MIN_VERSION_FOR_SKIPPED_RANGES
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 
@@ -64,7 +68,7 @@ class Session:
             is_understood=lambda: True,
             clock_difference=0,
         )
-        self.pump = Pump(
+        self.pump = BinlogDumpReader(
             connection,
             stream,
             node=self.node,
@@ -163,7 +167,7 @@ async def test_receiver_metrics_eventually_count_all_received_events(autojump_cl
             await wait_all_tasks_blocked()
             assert isinstance(session.error, StreamEndedError)
         elif ending == "quiet":
-            await trio.sleep(FAST_PATH_SLICE_SECONDS * 1.1)
+            await trio.sleep(FAST_PATH_METRICS_INTERVAL_SECONDS * 1.1)
             assert since(before) == [3, 0, 3, 15, 3, 3]
     assert since(before) == [3, 0, 3, 15, 3, 3]
     assert all(meta.caught_up_time for _, meta, _ in session.node.batches()[1:])
@@ -176,7 +180,7 @@ async def test_heartbeats_advance_the_stored_position_past_transactions_the_sour
     """Once a second heartbeat shows that it is the end, and if all members understand that."""
     async with caught_up() as session:
         state, file, start = session.node.state, session.file, session.file.position
-        session.version = SOURCE_SKIP_VERSION - is_mixed
+        session.version = MIN_VERSION_FOR_SKIPPED_RANGES - is_mixed
         file.transaction(A, 1, INSERT)
         end = file.position
         for visible in (start, start if is_mixed else end, start if is_mixed else end):
@@ -251,7 +255,7 @@ async def test_slow_raft_commit_does_not_block_proposing_the_next_batches(autoju
         session.node.is_holding = True
         for _ in range(12):
             await session.send(session.transaction())
-            await trio.sleep(FAST_PATH_SLICE_SECONDS * 0.9)
+            await trio.sleep(FAST_PATH_METRICS_INTERVAL_SECONDS * 0.9)
         assert session.node.under_way >= 8
         session.node.is_holding = False
         session.node.commit()
@@ -267,7 +271,7 @@ async def test_partly_sent_semi_sync_ack_is_completed_before_the_next_ack(autoju
         await session.send(session.transaction())
         first = session.end()
         await session.send(session.transaction())
-        await trio.sleep(FAST_PATH_SLICE_SECONDS / 2)
+        await trio.sleep(FAST_PATH_METRICS_INTERVAL_SECONDS / 2)
         assert session.node.under_way == 2
         session.node.commit()
         await wait_all_tasks_blocked()
@@ -320,8 +324,8 @@ async def test_receiver_times_out_when_the_source_sends_nothing(autojump_clock, 
         await trio.sleep(29)
         assert session.error is None
         assert session.pump.waiting_since == pytest.approx(
-            heard_at, abs=2 * FAST_PATH_SLICE_SECONDS
+            heard_at, abs=2 * FAST_PATH_METRICS_INTERVAL_SECONDS
         )
-        assert session.pump.is_behind == session.pump.stream.is_midway == (cut is not None)
+        assert session.pump.is_behind == session.pump.stream.has_partial_input == (cut is not None)
         await trio.sleep(2)
         assert isinstance(session.error, SourceUnreachableError)

@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 
 from kingbus.admin.api.schema import ExplainChoice
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.reasons import explain_candidate_choice
 
-BEST = Judgement(verdict="ready", address="a:1", version="8.0.40")
+BEST = PromotionAssessment(verdict="ready", address="a:1", version="8.0.40")
 OTHER = replace(BEST, address="b:1")
 
 
@@ -27,7 +27,7 @@ OTHER = replace(BEST, address="b:1")
     ],
 )
 def test_failover_explanation_names_the_criterion_that_ranked_a_candidate_lower(
-    other: Judgement, reason: str
+    other: PromotionAssessment, reason: str
 ) -> None:
     chosen, passed_over = explain_candidate_choice("a:1", [BEST, other], {})
     rank = "the best of 2 fit candidates" if other.is_promotable else "the only fit candidate"
@@ -51,7 +51,10 @@ def test_unexplained_candidate_choice_refers_to_the_guards_output() -> None:
 
 
 def test_candidate_choice_reasons_for_63_servers_fit_the_request_size_limit() -> None:
-    unfit = [Judgement(verdict="unfit", address=f"h{at}:1", reason="x" * 9000) for at in range(62)]
+    unfit = [
+        PromotionAssessment(verdict="unfit", address=f"h{at}:1", reason="x" * 9000)
+        for at in range(62)
+    ]
     reasons = explain_candidate_choice("a:1", [*unfit, BEST], {})
     assert reasons[-1].startswith("not chosen either, and ranked last (46): h16:1, h17:1")
     ExplainChoice(candidate="a:1", replaces="s:1", reasons=reasons)

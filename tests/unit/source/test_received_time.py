@@ -23,12 +23,12 @@ def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
     """Fresh by the source's clock, which is a minute ahead."""
     catching_up = CaughtUpTracker(60)
     catching_up.record_event_timestamp(1000, 1000)
-    assert not catching_up.is_over(1000)
+    assert not catching_up.is_caught_up(1000)
     catching_up.record_event_timestamp(1001, 1061)
-    assert catching_up.is_over(1002)
-    assert not catching_up.is_over(1010)
+    assert catching_up.is_caught_up(1002)
+    assert not catching_up.is_caught_up(1010)
     catching_up.note_heartbeat(1010)
-    assert catching_up.is_over(1011)
+    assert catching_up.is_caught_up(1011)
 
 
 @pytest.mark.parametrize(("step", "slower", "is_over"), [(600, 0, True), (0, 0.5, False)])
@@ -39,4 +39,4 @@ def test_caught_up_tracker_distinguishes_a_clock_step_from_growing_lag(
     catching_up.record_event_timestamp(1000, 1000)
     for second in range(1, 30):
         catching_up.record_event_timestamp(1000 + second, int(1000 + second * (1 - slower)) - step)
-    assert catching_up.is_over(1030) == is_over
+    assert catching_up.is_caught_up(1030) == is_over

@@ -33,9 +33,9 @@ from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
 from kingbus.source.monitor import watch as source_watch
-from kingbus.source.receiver import Timings
+from kingbus.source.receiver import ReceiverTimings
 from kingbus.sql.status_values import status_values
-from kingbus.sql.system_variables import TABLE
+from kingbus.sql.system_variables import SYSTEM_VARIABLE_DEFINITIONS
 from kingbus.state.command import encode
 from tests.support.events import MODERN, OLD, BinlogFile, query
 from tests.support.mariadb_events import MariaDBFile, some_of_everything
@@ -70,7 +70,7 @@ async def test_changed_source_password_is_reported_while_the_dump_keeps_running(
         assert pull.receiver.status().status == "running"
 
         config = pull.config(source.address, password="another")
-        pull.receiver.expect(config)
+        pull.receiver.expect_password_change(config)
         pull.node.configure(config)
         assert codes() == []
         assert len(source.requests) == 1
@@ -87,7 +87,7 @@ async def test_failover_candidates_are_still_monitored_while_the_source_rejects_
         )
 
         def is_seen() -> bool:
-            seen = pull.receiver._monitor.at(other.address).other
+            seen = pull.receiver._monitor.get_address_monitor(other.address).other
             return seen is not None and str(seen.report.info.gtid_executed) == executed
 
         for last in (3, 4):  # one poll may have been under way
@@ -174,7 +174,7 @@ async def test_incident_event_is_recorded_in_raft_only_if_all_members_support_it
     source = source_of(file, executed=f"{A_TEXT}:1-3")
     async with pulling(source, lowest_version=version) as pull:
         await pull.until_whole(file)
-        monitor, state = pull.receiver._monitor.at(source.address), pull.node.state
+        monitor, state = pull.receiver._monitor.get_address_monitor(source.address), pull.node.state
         for _ in range(2):  # at the second, what follows from the first is stored
             last = monitor.pulses
             await pull.until(lambda last=last: monitor.pulses is not last)
@@ -298,15 +298,15 @@ async def test_source_heartbeat_updates_received_until_in_the_receiver_status():
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
         await pull.until_whole(file)
-        assert pull.receiver.status().received_until is None
+        assert pull.receiver.status().received_until_source_time is None
         begun = time.time()
         source.send(file.heartbeat(file.position))
-        await pull.until(lambda: pull.receiver.status().received_until is not None)
+        await pull.until(lambda: pull.receiver.status().received_until_source_time is not None)
         # The source tells its clock in whole seconds.
-        assert begun - 2 < pull.receiver.status().received_until <= time.time()
+        assert begun - 2 < pull.receiver.status().received_until_source_time <= time.time()
         pull.node.configure(pull.config(source.address, started=False))
         await pull.until_status("stopped")
-        assert pull.receiver.status().received_until is None
+        assert pull.receiver.status().received_until_source_time is None
 
 
 async def test_every_receiver_log_line_includes_the_source_address():
@@ -579,7 +579,7 @@ async def test_source_start_retries_immediately_from_the_error_state():
     source.scripts = [lambda _request: [], good]
     async with serving(source):
         pull = Pull()
-        pull.receiver._timings = Timings(operator_retry=3600)
+        pull.receiver._timings = ReceiverTimings(error_retry_delay_seconds=3600)
         pull.node.lead()
         pull.node.configure(pull.config(source.address))
         async with trio.open_nursery() as nursery:
@@ -621,7 +621,7 @@ async def test_receiver_pauses_while_the_disk_quota_is_full_and_resumes_when_spa
 
 async def test_briefly_full_disk_reserve_pauses_reading_without_ending_the_session(monkeypatch):
     """A purge makes room: until then it only stops reading."""
-    monkeypatch.setitem(globals(), "SHORT", replace(SHORT, full_wait=10))
+    monkeypatch.setitem(globals(), "SHORT", replace(SHORT, disk_full_wait_seconds=10))
     looks = []
 
     def is_full():
@@ -690,7 +690,7 @@ async def test_source_that_was_briefly_behind_the_relay_is_retried_without_the_l
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
         pull = Pull()
-        pull.receiver._timings = replace(SHORT, operator_retry=3600)
+        pull.receiver._timings = replace(SHORT, error_retry_delay_seconds=3600)
         pull.node.lead()
         pull.node.configure(pull.config(source.address))
         async with trio.open_nursery() as nursery:
@@ -892,7 +892,11 @@ async def test_every_mariadb_read_only_value_is_interpreted_correctly(
     monkeypatch, value, is_read_only
 ):
     """MariaDB 12 has more values than ON and OFF; who fails over is told to promote it."""
-    monkeypatch.setitem(TABLE, "read_only", replace(TABLE["read_only"], value=value))
+    monkeypatch.setitem(
+        SYSTEM_VARIABLE_DEFINITIONS,
+        "read_only",
+        replace(SYSTEM_VARIABLE_DEFINITIONS["read_only"], value=value),
+    )
     properties = MemorySource(
         flavor="mariadb", version="12.0.2-MariaDB", executed="0-1-5", purged=""
     )
@@ -922,7 +926,7 @@ async def test_a_silent_source_is_shown_in_the_status_before_the_login_times_out
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         pull = Pull()
-        pull.receiver._timings = replace(SHORT, silent=0.1)
+        pull.receiver._timings = replace(SHORT, source_silence_seconds=0.1)
         pull.node.lead()
         pull.node.configure(pull.config(address))
         async with trio.open_nursery() as nursery:
@@ -950,7 +954,7 @@ async def test_a_new_password_applies_to_the_next_session():
         renewed = pull.config(source.address)
         for count, is_expected in ((1, True), (2, False)):
             if is_expected:
-                pull.receiver.expect(renewed)
+                pull.receiver.expect_password_change(renewed)
             pull.node.configure(renewed)
             await trio.testing.wait_all_tasks_blocked(0.01)
             await pull.until(lambda count=count: pull.node.sessions() == count)
@@ -1075,7 +1079,11 @@ async def test_a_just_promoted_replica_is_not_mistaken_for_a_replication_loop(mo
     async def nobody():
         return ()
 
-    monkeypatch.setitem(TABLE, "read_only", replace(TABLE["read_only"], value="OFF"))
+    monkeypatch.setitem(
+        SYSTEM_VARIABLE_DEFINITIONS,
+        "read_only",
+        replace(SYSTEM_VARIABLE_DEFINITIONS["read_only"], value="OFF"),
+    )
     file, attached = one_file(), set()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, attached=lambda: attached, attached_now=nobody) as pull:
@@ -1114,7 +1122,7 @@ async def test_a_paused_receiver_pulls_nothing_until_released():
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
         await pull.until_whole(file)
-        with pull.receiver.held():
+        with pull.receiver.suspend_replication():
             await pull.receiver.wait_until_suspended()
             await pull.until_status("stopped")
             entries, asked = len(pull.node.held.log.entries), len(source.requests)
@@ -1144,7 +1152,7 @@ async def test_receiver_rechecks_the_source_if_an_in_flight_batch_commits_during
         file.transaction(A, 3, DDL)
         source.send(*(event.event for event in file.events[events:]))
         await pull.until(lambda: pull.node.under_way == 1)
-        with pull.receiver.held():
+        with pull.receiver.suspend_replication():
             await pull.receiver.wait_until_suspended()
         await pull.until(lambda: pull.node.under_way == 2, "a session behind the batch")
         pull.node.is_holding = False
@@ -1217,7 +1225,10 @@ async def test_semi_sync_ack_is_sent_only_after_the_raft_commit():
         pull.node.commit()
         await pull.until(lambda: acknowledged(source) == (file.name, file.position), "the last")
         status = pull.receiver.status()
-        assert status.semi_sync_active and status.acknowledged == (file.name, file.position)
+        assert status.semi_sync_active and status.acknowledged_position == (
+            file.name,
+            file.position,
+        )
         await pull.until_whole(file)
 
 
@@ -1329,7 +1340,9 @@ async def test_the_receiver_runs_without_semi_sync_if_the_source_lacks_it():
 async def test_source_with_semi_sync_disabled_is_reported_as_not_waiting_for_the_relay(monkeypatch):
     """As after a restart that has forgotten the setting: it sends semi-sync's form all the same."""
     name = "rpl_semi_sync_source_enabled"
-    monkeypatch.setitem(TABLE, name, replace(TABLE[name], value="OFF"))
+    monkeypatch.setitem(
+        SYSTEM_VARIABLE_DEFINITIONS, name, replace(SYSTEM_VARIABLE_DEFINITIONS[name], value="OFF")
+    )
     file = one_file()
     source = semi_sync_source(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, semi_sync=True) as pull:
@@ -1345,7 +1358,7 @@ async def test_receiver_starts_using_semi_sync_once_the_source_installs_the_plug
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     with monkeypatch.context() as without:
         for name in ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"):
-            without.delitem(TABLE, name)
+            without.delitem(SYSTEM_VARIABLE_DEFINITIONS, name)
         async with pulling(source, semi_sync=True) as pull:
             await pull.until_whole(file)
             assert not source.requests[0].semi_sync

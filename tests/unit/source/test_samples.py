@@ -9,7 +9,7 @@ from kingbus.mysql.packet import encode_payload
 from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
-from kingbus.source.choice.decision import Context
+from kingbus.source.choice.decision import SourceDecisionContext
 from kingbus.source.choice.samples import FetchedTransaction, read_fetched_transaction
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.samples import sample
@@ -146,6 +146,8 @@ async def test_history_comparison_rejects_a_different_server_uuid_at_the_source_
     async with pulling(source, lowest_version=4) as pull:
         await pull.until_whole(file)
         source.instead = instead
-        login = inquiry.Login(config=pull.config(source.address), address=source.address)
-        examined = await pull.receiver.inquiry.examine(login, Context)
+        login = inquiry.SourceLoginParameters(
+            config=pull.config(source.address), address=source.address
+        )
+        examined = await pull.receiver.inquiry.examine(login, SourceDecisionContext)
         assert "became another server" in examined.decision.text

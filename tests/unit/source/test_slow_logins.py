@@ -13,8 +13,8 @@ from kingbus.admin.service import forwarding
 from kingbus.servers.questions import SourceQueries
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
-from kingbus.source.choice.decision import Context
-from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.decision import SourceDecisionContext
+from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from tests.support.source.scripted_source import PASSWORD, Pull
 
 ADDRESS = "db:3306"
@@ -27,7 +27,7 @@ def pull(monkeypatch: pytest.MonkeyPatch) -> Pull:
     async def connect(*_: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(Inquiry, "connect", connect)
+    monkeypatch.setattr(SourceExaminer, "connect", connect)
     return Pull()
 
 
@@ -49,8 +49,8 @@ async def test_the_timeout_for_comparing_candidates_is_configurable(
     pull: Pull, autojump_clock: object, stored: int, seconds: int
 ) -> None:
     began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
-    (found,) = await pull.receiver.candidates.compare(
-        [Login(config=config, address=ADDRESS)], Context()
+    (found,) = await pull.receiver.candidates.rank_failover_candidates(
+        [SourceLoginParameters(config=config, address=ADDRESS)], SourceDecisionContext()
     )
     assert trio.current_time() - began > seconds - 0.1
     assert found.reason.endswith(f"within {seconds} s") and found.hint

@@ -178,7 +178,9 @@ async def test_source_start_resumes_replication_after_the_lost_data_was_restored
         source.end()
         await pull.until_status("error", f"{SOURCE_UUID}:4-5")
         monkeypatch.setattr("kingbus.source.choice.candidates.COMPARE_SECONDS_MAX", 60)
-        with pull.receiver.held():  # a retry that is under way would record the difference again
+        with (
+            pull.receiver.suspend_replication()
+        ):  # a retry that is under way would record the difference again
             await pull.receiver.wait_until_suspended()
             now_has(source, file, "1-5")
             config = pull.config(source.address)

@@ -34,7 +34,7 @@ async def test_receiver_dumps_over_pre_opened_connections_while_new_logins_fail(
         assert await spare.is_read_only() is None
         await pull.until_whole(file)
         nursery.start_soon(spare.run, lambda: 1, lambda: True, trio.Event)
-        await pull.until(lambda: spare.answering == SPARE_CONNECTIONS_PER_VOTER)
+        await pull.until(lambda: spare.responsive_connection_count == SPARE_CONNECTIONS_PER_VOTER)
         assert await spare.is_read_only() is not None
 
         pull.key = None  # without it, the password cannot be read
@@ -54,7 +54,7 @@ async def test_receiver_restarts_a_stalled_dump_if_the_source_still_answers_quer
         await pull.until_whole(file)
         nursery.start_soon(pull.receiver.spare.run, lambda: 1, lambda: True, trio.Event)
         await pull.until(lambda: pull.receiver.spare.is_ready)
-        pull.receiver._timings = replace(SHORT, silent=0.5)
+        pull.receiver._timings = replace(SHORT, source_silence_seconds=0.5)
         pull.node.configure(pull.config(source.address, semi_sync=True))
         await pull.until(lambda: len(source.requests) > 2)  # the script has no heartbeats
         nursery.cancel_scope.cancel()

@@ -10,18 +10,18 @@ from hypothesis import strategies as st
 
 from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE, rights_from_privileges
 from kingbus.mysql.errors import MySQLError
-from kingbus.security.requirement import NONE, Requirement
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.sql.admin_statements import (
     CHANGE_SOURCE_OPTION_NAMES,
     PRIVILEGES,
-    AccountPassword,
+    AccountSpecification,
     ChangeSource,
-    ControlReplica,
     Flush,
+    ReplicaControlStatement,
     UserStatement,
 )
-from kingbus.sql.queries import answer
-from kingbus.sql.statements import Show, parse
+from kingbus.sql.queries import execute_sql_statement
+from kingbus.sql.statements import ShowStatement, parse_sql_statement
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
 from tests.support.sql.sessions import session
 
@@ -29,7 +29,7 @@ from tests.support.sql.sessions import session
 def outcome(sql: str) -> int:
     """The error's number, or 0 for a statement."""
     try:
-        parse(sql)
+        parse_sql_statement(sql)
     except MySQLError as error:
         return error.code
     return 0
@@ -37,22 +37,25 @@ def outcome(sql: str) -> int:
 
 def user(
     name: str | None, password: str | None = None, host: str = "%", *, native: bool | None = None
-) -> AccountPassword:
-    return AccountPassword(user=name, password=password, native=native, host=host)
+) -> AccountSpecification:
+    return AccountSpecification(user=name, password=password, native=native, host=host)
 
 
 @pytest.mark.parametrize(
     ("sql", "statement"),
     [
-        ("START REPLICA", ControlReplica(action="START")),
-        ("start slave io_thread;", ControlReplica(action="START")),
-        ("START REPLICA IO_THREAD, SQL_THREAD", ControlReplica(action="START")),
-        ("STOP REPLICA FOR CHANNEL 'a'", ControlReplica(action="STOP", channel="a")),
-        ("STOP SLAVE", ControlReplica(action="STOP")),
-        ("RESET REPLICA", ControlReplica(action="RESET")),
-        ("RESET SLAVE ALL FOR CHANNEL ''", ControlReplica(action="RESET", everything=True)),
-        ("FLUSH BINARY LOGS", Flush(what="BINARY LOGS")),
-        ("FLUSH LOCAL PRIVILEGES, STATUS", Flush(what="PRIVILEGES, STATUS")),
+        ("START REPLICA", ReplicaControlStatement(action="START")),
+        ("start slave io_thread;", ReplicaControlStatement(action="START")),
+        ("START REPLICA IO_THREAD, SQL_THREAD", ReplicaControlStatement(action="START")),
+        ("STOP REPLICA FOR CHANNEL 'a'", ReplicaControlStatement(action="STOP", channel="a")),
+        ("STOP SLAVE", ReplicaControlStatement(action="STOP")),
+        ("RESET REPLICA", ReplicaControlStatement(action="RESET")),
+        (
+            "RESET SLAVE ALL FOR CHANNEL ''",
+            ReplicaControlStatement(action="RESET", is_reset_all=True),
+        ),
+        ("FLUSH BINARY LOGS", Flush(flush_targets="BINARY LOGS")),
+        ("FLUSH LOCAL PRIVILEGES, STATUS", Flush(flush_targets="PRIVILEGES, STATUS")),
         (
             """CREATE USER 'a'@'%' IDENTIFIED BY 'x',
             `b` IDENTIFIED WITH caching_sha2_password BY 'y',
@@ -60,7 +63,7 @@ def user(
             UserStatement(
                 action="create",
                 users=(user("a", "x"), user("b", "y", native=False), user("c", "z", native=True)),
-                require=NONE,
+                require=REQUIRE_NONE,
             ),
         ),
         (
@@ -84,7 +87,7 @@ def user(
             UserStatement(
                 action="create",
                 users=(user("a", "x", "10.1.%"), user("b", "y", "localhost")),
-                require=Requirement(kind="ANY"),
+                require=AccountTlsRequirement(kind="ANY"),
             ),
         ),
         (
@@ -92,15 +95,17 @@ def user(
             UserStatement(
                 action="password",
                 users=(user("a"),),
-                require=Requirement(kind="SPECIFIED", subject="/CN=a", issuer="/CN=b", cipher="c"),
+                require=AccountTlsRequirement(
+                    kind="SPECIFIED", subject="/CN=a", issuer="/CN=b", cipher="c"
+                ),
             ),
         ),
         (
             "ALTER USER a REQUIRE NONE",
-            UserStatement(action="password", users=(user("a"),), require=NONE),
+            UserStatement(action="password", users=(user("a"),), require=REQUIRE_NONE),
         ),
-        ("SHOW GRANTS FOR a@'::1'", Show(what="grants", user="a", host="::1")),
-        ("SHOW CREATE USER CURRENT_USER", Show(what="create user")),
+        ("SHOW GRANTS FOR a@'::1'", ShowStatement(show_kind="grants", user="a", host="::1")),
+        ("SHOW CREATE USER CURRENT_USER", ShowStatement(show_kind="create user")),
         ("SET PASSWORD = 'x'", UserStatement(action="password", users=(user(None, "x"),))),
         ("SET PASSWORD FOR a@'%' = 'x'", UserStatement(action="password", users=(user("a", "x"),))),
         (
@@ -145,7 +150,7 @@ def user(
 )
 def test_admin_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:
     """Each form, the old words and the new."""
-    assert parse(sql) == statement
+    assert parse_sql_statement(sql) == statement
 
 
 @pytest.mark.parametrize("first", ["CHANGE REPLICATION SOURCE", "change master"])
@@ -153,7 +158,7 @@ def test_change_source_options_are_parsed_under_their_new_names(first: str) -> N
     """Options by their new names, with text, number, word, list or NULL, in their order."""
     old = "source" not in first.lower()
     word = "MASTER" if old else "SOURCE"
-    parsed = parse(
+    parsed = parse_sql_statement(
         f"{first} TO {word}_HOST='h', {word}_PORT = 3307, {word}_HEARTBEAT_PERIOD=2.5, "
         f"GET_{word}_PUBLIC_KEY=1, IGNORE_SERVER_IDS=(1, 2), PRIVILEGE_CHECKS_USER=NULL, "
         "REQUIRE_TABLE_PRIMARY_KEY_CHECK=STREAM FOR CHANNEL 'c'"
@@ -258,14 +263,17 @@ def test_any_words_are_answered_or_refused(found: list[str], rights: str) -> Non
     """Nor out of what is answered, whoever asks."""
     on = session(MemorySource(), rights)
     with contextlib.suppress(MySQLError):
-        trio.run(partial(answer, session=on, connections=MemoryConnections()), " ".join(found))
+        trio.run(
+            partial(execute_sql_statement, session=on, connections=MemoryConnections()),
+            " ".join(found),
+        )
 
 
 @given(st.text(max_size=40))
 def test_a_password_is_read_as_it_was_written(password: str) -> None:
     """Whatever is in it."""
     quoted = password.replace("'", "''").replace("\\", "\\\\")
-    parsed = parse(f"CREATE USER a IDENTIFIED BY '{quoted}'")
+    parsed = parse_sql_statement(f"CREATE USER a IDENTIFIED BY '{quoted}'")
 
     assert isinstance(parsed, UserStatement)
     assert parsed.users[0].password == password

@@ -4,19 +4,19 @@ import pytest
 
 from kingbus.accounts.users import (
     ADMIN,
-    MONITOR,
     OPERATE,
-    PROCESS,
     REPLICATION,
+    RIGHT_MONITOR,
+    RIGHT_PROCESS,
     RIGHTS_OF_PRIVILEGE,
     privileges_from_rights,
     rights_from_privileges,
 )
 from kingbus.mysql.errors import MySQLError, access_denied
-from kingbus.sql.admin_statements import AccountPassword, UserStatement
+from kingbus.sql.admin_statements import AccountSpecification, UserStatement
 from kingbus.sql.administration import SourceChange
-from kingbus.sql.queries import Session, answer
-from kingbus.sql.replica_status import ReceiverRow
+from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.replica_status import ReplicaStatusValues
 from tests.support.replicas.served_properties import (
     MemoryAdministration,
     MemoryConnections,
@@ -187,19 +187,19 @@ async def test_create_grant_revoke_and_drop_user_each_issue_one_user_change() ->
 
     assert source.administration.asked == [
         UserStatement(
-            action="create", users=(AccountPassword(user="a", password="x"),), lenient=True
+            action="create", users=(AccountSpecification(user="a", password="x"),), lenient=True
         ),
         UserStatement(
             action="grant",
-            users=(AccountPassword(user="a"), AccountPassword(user="repl")),
+            users=(AccountSpecification(user="a"), AccountSpecification(user="repl")),
             rights=frozenset({REPLICATION}),
         ),
         UserStatement(
             action="revoke",
-            users=(AccountPassword(user="a"),),
+            users=(AccountSpecification(user="a"),),
             rights=RIGHTS_OF_PRIVILEGE["ALL"],
         ),
-        UserStatement(action="drop", users=(AccountPassword(user="a"),)),
+        UserStatement(action="drop", users=(AccountSpecification(user="a"),)),
     ]
     source.administration.left_out = ["a"]
     await ask("CREATE USER IF NOT EXISTS a IDENTIFIED BY 'x'", on)
@@ -238,7 +238,11 @@ async def test_unprivileged_user_can_change_only_its_own_password() -> None:
 
     assert (
         source.administration.asked
-        == [UserStatement(action="password", users=(AccountPassword(user="repl", password="x"),))]
+        == [
+            UserStatement(
+                action="password", users=(AccountSpecification(user="repl", password="x"),)
+            )
+        ]
         * 3
     )
     assert await error("ALTER USER repl IDENTIFIED BY 'x', a IDENTIFIED BY 'y'", on) == 1227
@@ -255,7 +259,7 @@ async def test_a_lagging_member_rechecks_the_login_before_any_change() -> None:
     def refuse() -> None:
         raise access_denied("eve", "10.0.0.1", using_password=True)
 
-    on.check_login = refuse
+    on.revalidate_login = refuse
     for sql in CHANGES:
         if sql not in {"FLUSH BINARY LOGS", "RESET MASTER"}:  # which change nothing
             assert await error(sql, on) == 1045, sql
@@ -265,7 +269,7 @@ async def test_a_lagging_member_rechecks_the_login_before_any_change() -> None:
 async def test_only_administrators_see_the_grants_of_other_users() -> None:
     """For administrators; 1141 for nobody; a backtick in a name cannot end it."""
     on, source = administrator()
-    source.administration.known = {"a`b": {MONITOR}, "c": set()}
+    source.administration.known = {"a`b": {RIGHT_MONITOR}, "c": set()}
 
     assert await ask("SHOW GRANTS FOR 'a`b'@'%'", on) == [
         ["GRANT REPLICATION CLIENT ON *.* TO `a``b`@`%`"]
@@ -281,11 +285,13 @@ async def test_only_administrators_see_the_grants_of_other_users() -> None:
 async def test_administrators_see_all_users_and_other_users_see_only_themselves() -> None:
     """For administrators; others see themselves."""
     on, source = administrator()
-    source.administration.known = {"a": {MONITOR}, "c": set()}
+    source.administration.known = {"a": {RIGHT_MONITOR}, "c": set()}
     users = "SELECT grantee, privilege_type FROM information_schema.user_privileges"
 
     assert await ask(users, on) == [["'a'@'%'", "REPLICATION CLIENT"], ["'c'@'%'", "USAGE"]]
-    assert await ask(users, session(source, MONITOR)) == [["'repl'@'%'", "REPLICATION CLIENT"]]
+    assert await ask(users, session(source, RIGHT_MONITOR)) == [
+        ["'repl'@'%'", "REPLICATION CLIENT"]
+    ]
 
 
 async def test_replication_client_allows_show_binary_logs_and_process_shows_all_connections() -> (
@@ -293,7 +299,7 @@ async def test_replication_client_allows_show_binary_logs_and_process_shows_all_
 ):
     """REPLICATION CLIENT shows the log and the receiver, PROCESS everybody's connections."""
     connections = MemoryConnections(open=[process(1, "repl"), process(2, "other")])
-    monitor, watcher = session(rights=MONITOR), session(rights=PROCESS)
+    monitor, watcher = session(rights=RIGHT_MONITOR), session(rights=RIGHT_PROCESS)
 
     assert await ask("SHOW BINARY LOGS", monitor)
     assert await ask("SHOW REPLICA STATUS", monitor) == []
@@ -309,9 +315,9 @@ def test_replaying_show_grants_output_gives_the_same_rights() -> None:
         {ADMIN},
         {OPERATE},
         {REPLICATION},
-        {MONITOR},
-        {PROCESS},
-        {ADMIN, MONITOR},
+        {RIGHT_MONITOR},
+        {RIGHT_PROCESS},
+        {ADMIN, RIGHT_MONITOR},
         set(),
     ):
         again = rights_from_privileges(privileges_from_rights(rights))
@@ -337,7 +343,11 @@ def test_privileges_that_tools_usually_request_do_not_make_an_administrator(manu
 def test_grant_all_covers_every_relay_right() -> None:
     """And ALL is all of them."""
     every = frozenset().union(*RIGHTS_OF_PRIVILEGE.values())
-    assert every == RIGHTS_OF_PRIVILEGE["ALL"] == {REPLICATION, ADMIN, OPERATE, MONITOR, PROCESS}
+    assert (
+        every
+        == RIGHTS_OF_PRIVILEGE["ALL"]
+        == {REPLICATION, ADMIN, OPERATE, RIGHT_MONITOR, RIGHT_PROCESS}
+    )
 
 
 async def test_no_error_reveals_a_password() -> None:
@@ -349,7 +359,7 @@ async def test_no_error_reveals_a_password() -> None:
         "CREATE USER a IDENTIFIED BY 'hunter2' ACCOUNT LOCK",
     ):
         with pytest.raises(MySQLError) as caught:
-            await answer(sql, session=on, connections=MemoryConnections())
+            await execute_sql_statement(sql, session=on, connections=MemoryConnections())
         assert "hunter2" not in str(caught.value)
 
 
@@ -373,8 +383,8 @@ async def test_show_replica_status_lists_all_channels_or_the_named_channel() -> 
     """A row for each with a source, or the one that is named; an unknown one is an error."""
     on, source = administrator()
     facts = {"state": "running", "port": 3306, "user": "u"}
-    source.source = ReceiverRow(host="one", **facts)  # type: ignore[arg-type]
-    two = ReceiverRow(host="two", channel="orders", **facts)  # type: ignore[arg-type]
+    source.source = ReplicaStatusValues(host="one", **facts)  # type: ignore[arg-type]
+    two = ReplicaStatusValues(host="two", channel="orders", **facts)  # type: ignore[arg-type]
     source.named = {"orders": MemorySource(source=two), "empty": MemorySource()}
     rows = await ask("SHOW REPLICA STATUS", on) or []
     assert [row[1] for row in rows] == ["one", "two"]

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME
-from kingbus.sql.queries import answer
+from kingbus.sql.queries import execute_sql_statement
 from tests.support.replicas.served_properties import MemoryConnections
 from tests.support.sql.sessions import session
 
@@ -79,7 +79,9 @@ def test_any_expression_has_an_answer(items: list[str], rest: str) -> None:
     async def ask() -> None:
         sql = f"SELECT {', '.join(items)}{rest}"
         try:
-            result = await answer(sql, session=session(), connections=MemoryConnections())
+            result = await execute_sql_statement(
+                sql, session=session(), connections=MemoryConnections()
+            )
         except MySQLError:
             return
         assert result is not None

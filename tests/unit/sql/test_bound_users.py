@@ -30,7 +30,7 @@ async def two_channels() -> AsyncIterator[tuple[BinlogServer, BinlogServer]]:
     """The default channel's listener, and the server of a named one, which has a port as well."""
     named = {"properties": MemorySource(executed=""), "dumper": MemoryDumper(), "channel": 1}
     async with serving() as default, serving(**named, rsa_key=KEY) as other:
-        default.server_of = lambda number: other if number == 1 else None
+        default.server_for_channel = lambda number: other if number == 1 else None
         for server in (default, other):
             server.set_users([*USERS, BOUND, ELSEWHERE])
         yield default, other

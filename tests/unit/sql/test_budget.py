@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql.budget import STEPS_PER_YIELD, StatementBudget
-from kingbus.sql.conditions import compare
+from kingbus.sql.conditions import apply_sql_operator
 from kingbus.sql.gtid_functions import (
     PIECE_CHARS,
     format_gtid_set_in_budget,
-    gtid_set,
     gtid_subtract,
+    parse_gtid_set_in_budget,
     split_gtid_set_text,
 )
-from kingbus.sql.queries import answer
+from kingbus.sql.queries import execute_sql_statement
 from tests.support.replicas.served_properties import UUID, MemoryConnections
 from tests.support.sql.sessions import ask, error, session
 
@@ -51,7 +51,7 @@ async def turns_during(sql: str, on) -> tuple[int, object]:
         await trio.lowlevel.checkpoint()
         before = turns
         try:
-            result = await answer(sql, session=on, connections=MemoryConnections())
+            result = await execute_sql_statement(sql, session=on, connections=MemoryConnections())
             outcome = None if result is None else [list(row) for row in result.rows]
         except MySQLError as refused:
             outcome = refused.code
@@ -148,10 +148,10 @@ def test_in_comparison_case_folds_its_left_operand_only_once() -> None:
     """It may be as long as the others are many."""
     text = Text("Long")
     text.folded = 0
-    assert compare("in", [text, "a", 1, "b", "c"]) == 0
+    assert apply_sql_operator("in", [text, "a", 1, "b", "c"]) == 0
     assert text.folded == 1
-    assert compare("in", [text, None, "lONG"]) == 1
-    assert compare("in", ["7 dwarfs", "a", 7]) == 1
+    assert apply_sql_operator("in", [text, None, "lONG"]) == 1
+    assert apply_sql_operator("in", ["7 dwarfs", "a", 7]) == 1
 
 
 async def test_gtid_sets_with_100000_intervals_fit_the_budget() -> None:
@@ -196,7 +196,7 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
     """With tags behind it, and a second server."""
     text = f"{MANY}:tag:1-5, {UUID[:-1]}2:7,{UUID}:3"
     assert len(text) > 10 * PIECE_CHARS
-    found = await gtid_set(text, StatementBudget())
+    found = await parse_gtid_set_in_budget(text, StatementBudget())
 
     assert found == GtidSet.parse(text)
     assert await gtid_subtract(text, MANY, StatementBudget()) == str(
@@ -208,7 +208,7 @@ async def test_long_gtid_set_is_parsed_correctly_in_chunks() -> None:
 async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     """Wherever the fault is."""
     with pytest.raises(MySQLError) as caught:
-        await gtid_set(wrong, StatementBudget())
+        await parse_gtid_set_in_budget(wrong, StatementBudget())
     assert caught.value.code in {1772, 3170}
 
 

@@ -19,7 +19,7 @@ def steps_of(pattern: str, text: str) -> int:
     before = sys.gettrace()
     sys.settrace(note)
     try:
-        like.follow(text)
+        like.advance_match(text)
     finally:
         sys.settrace(before)
     return steps

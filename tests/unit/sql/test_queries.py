@@ -7,8 +7,8 @@ import pytest
 from kingbus.mysql.constants import ServerStatus
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.resultset import ResultSet
-from kingbus.sql.queries import RegisteredReplica, answer
-from kingbus.sql.replica_status import ReceiverRow
+from kingbus.sql.queries import RegisteredReplica, execute_sql_statement
+from kingbus.sql.replica_status import ReplicaStatusValues
 from tests.support.replicas.served_properties import UUID, MemoryConnections, MemorySource
 from tests.support.sql.sessions import NOW, ask, error, process, session
 
@@ -75,7 +75,7 @@ async def test_column_definitions_match_bytes_captured_from_mysql_9_7(
     """To the byte as a 9.7 source was seen to, for what a replica asks."""
     on = session()
     await ask("SET @source_binlog_checksum = @@global.binlog_checksum", on)
-    result = await answer(sql, session=on, connections=MemoryConnections())
+    result = await execute_sql_statement(sql, session=on, connections=MemoryConnections())
 
     assert result.encode(deprecate_eof=True)[1].hex() == captured
 
@@ -93,7 +93,7 @@ async def test_numeric_columns_of_show_results_have_the_same_type_and_flags_as_m
     sql: str, column: str, kind: int, flags: int
 ) -> None:
     """Type and flags as a 9.7 source was seen to send them; clients choose their types by these."""
-    result = await answer(sql, session=session(), connections=MemoryConnections())
+    result = await execute_sql_statement(sql, session=session(), connections=MemoryConnections())
     place = [each.name for each in result.columns].index(column)
     described = result.encode(deprecate_eof=True)[1 + place]
 
@@ -248,7 +248,7 @@ async def test_the_setup_statements_of_the_java_connector_are_answered() -> None
     ]
     columns = ", ".join(f"@@session.{name} AS {name}" for name in names)
     comment = "/* mysql-connector-j-9.1.0 (Revision: abc) */"
-    result = await answer(
+    result = await execute_sql_statement(
         f"{comment}SELECT  {columns}", session=on, connections=MemoryConnections()
     )
 
@@ -464,7 +464,9 @@ async def test_show_tables_is_empty_and_needs_an_existing_database() -> None:
     assert await error("SHOW TABLES", on) == 1046
     assert await error("SHOW TABLES FROM nosuch", on) == 1049
     await ask("USE mysql", on)
-    result = await answer("SHOW FULL TABLES LIKE 't%'", session=on, connections=MemoryConnections())
+    result = await execute_sql_statement(
+        "SHOW FULL TABLES LIKE 't%'", session=on, connections=MemoryConnections()
+    )
     assert [column.name for column in result.columns] == ["Tables_in_mysql (t%)", "Table_type"]
     assert list(result.rows) == []
 
@@ -597,7 +599,9 @@ async def test_show_replicas_and_show_slave_hosts_list_registered_replicas() -> 
 
     assert await ask("SHOW REPLICAS", None, connections) == rows
     assert await ask("SHOW SLAVE HOSTS", None, connections) == rows
-    result = await answer("SHOW SLAVE HOSTS", session=session(), connections=connections)
+    result = await execute_sql_statement(
+        "SHOW SLAVE HOSTS", session=session(), connections=connections
+    )
     assert [column.name for column in result.columns] == [
         "Server_id",
         "Host",
@@ -609,7 +613,7 @@ async def test_show_replicas_and_show_slave_hosts_list_registered_replicas() -> 
 
 async def test_show_replica_status_describes_the_receiver() -> None:
     """SHOW REPLICA STATUS tells of the receiver, in the words that were used to ask."""
-    receiver = ReceiverRow(
+    receiver = ReplicaStatusValues(
         state="running",
         host="10.0.0.1",
         port=3306,
@@ -626,7 +630,7 @@ async def test_show_replica_status_describes_the_receiver() -> None:
         ("SHOW REPLICA STATUS", "Replica_IO_Running", "Source_Host"),
         ("SHOW SLAVE STATUS", "Slave_IO_Running", "Master_Host"),
     ):
-        result = await answer(sql, session=on, connections=MemoryConnections())
+        result = await execute_sql_statement(sql, session=on, connections=MemoryConnections())
         row = dict(zip([column.name for column in result.columns], result.rows[0], strict=True))
         assert (row[running], row[host]) == ("Yes", "10.0.0.1")
         assert len(row) == len(result.columns) == 60

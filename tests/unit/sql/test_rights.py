@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.mysql.errors import MySQLError
 from kingbus.sql import statements
-from kingbus.sql.admin_statements import ControlReplica, UserAction, UserStatement
-from kingbus.sql.statements import Show, Statement, parse
+from kingbus.sql.admin_statements import ReplicaControlStatement, UserAction, UserStatement
+from kingbus.sql.statements import ShowStatement, Statement, parse_sql_statement
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.sql.sessions import ask, session
 
@@ -46,9 +46,9 @@ def listed(text: str) -> list[str]:
 
 def kind(statement: Statement) -> str:
     match statement:
-        case Show(what=what):
+        case ShowStatement(show_kind=what):
             return f"SHOW {what}"
-        case UserStatement(action=action) | ControlReplica(action=action):
+        case UserStatement(action=action) | ReplicaControlStatement(action=action):
             return action
     return type(statement).__name__
 
@@ -57,11 +57,11 @@ def test_privilege_test_examples_cover_every_statement_type() -> None:
     """A new one needs an example here."""
     known = {f"SHOW {what}" for what in ("variables", "status")}
     known |= {f"SHOW {what}" for _, what in statements._SHOW_KINDS_BY_KEYWORDS}
-    known |= {*get_args(UserAction), *get_args(ControlReplica.__annotations__["action"])}
-    others = set(get_args(Statement)) - {Show, UserStatement, ControlReplica}
+    known |= {*get_args(UserAction), *get_args(ReplicaControlStatement.__annotations__["action"])}
+    others = set(get_args(Statement)) - {ShowStatement, UserStatement, ReplicaControlStatement}
     known |= {each.__name__ for each in others}
     examples = [sql for text in NEEDED.values() for sql in listed(text)]
-    assert {kind(parse(sql)) for sql in examples} == known
+    assert {kind(parse_sql_statement(sql)) for sql in examples} == known
 
 
 @pytest.mark.parametrize("right", RIGHTS)

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.routes import Route, may_show_events, route_of
+from kingbus.sql.routes import Route, choose_statement_route, may_show_events
 
 ROUTES = {
     Route.RELAY: (
@@ -79,18 +79,25 @@ NOT_KNOWN = (
 
 @pytest.mark.parametrize("route", ROUTES)
 def test_statements_are_routed_to_the_relay_or_the_source_as_expected(route: Route) -> None:
-    assert [sql for sql in ROUTES[route] if route_of(sql).route is not route] == []
+    assert [sql for sql in ROUTES[route] if choose_statement_route(sql).route is not route] == []
 
 
 def test_only_recognized_statements_can_be_answered_locally_while_the_source_is_down() -> None:
-    assert tuple(sql for sql in (*KNOWN, *NOT_KNOWN) if route_of(sql).is_known) == KNOWN
+    assert (
+        tuple(
+            sql
+            for sql in (*KNOWN, *NOT_KNOWN)
+            if choose_statement_route(sql).is_answerable_without_source
+        )
+        == KNOWN
+    )
 
 
 def test_replica_identity_queries_are_answered_by_the_relay_not_the_source() -> None:
     for sql in ("SELECT @@GLOBAL.SERVER_UUID", "SHOW VARIABLES LIKE 'SERVER_ID'"):
-        assert route_of(sql, is_server=True).route is Route.RELAY
+        assert choose_statement_route(sql, is_server=True).route is Route.RELAY
     # Other programs with MySQL's client library log in with the same attributes.
-    assert route_of("SELECT @@server_uuid", is_server=True).route is Route.SOURCE
+    assert choose_statement_route("SELECT @@server_uuid", is_server=True).route is Route.SOURCE
 
 
 @pytest.mark.parametrize(
@@ -107,7 +114,7 @@ def test_replica_identity_queries_are_answered_by_the_relay_not_the_source() -> 
 )
 def test_statements_that_modify_the_sources_binlog_are_not_forwarded(sql: str) -> None:
     with pytest.raises(MySQLError, match="the source's log"):
-        route_of(sql)
+        choose_statement_route(sql)
 
 
 def test_show_binlog_events_is_detected_in_comments_and_dynamic_sql() -> None:

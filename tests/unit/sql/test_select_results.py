@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.mysql.constants import ColumnType
 from kingbus.mysql.resultset import ResultSet
-from kingbus.sql.queries import answer
+from kingbus.sql.queries import execute_sql_statement
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
 from tests.support.sql.sessions import ask, error, process, session
 
@@ -82,7 +82,7 @@ async def test_information_schema_columns_is_empty_for_user_tables() -> None:
 
 async def test_result_columns_have_upper_case_names_unless_they_are_aliased() -> None:
     """Most tables keep their own names in upper case; an alias goes before them."""
-    result = await answer(
+    result = await execute_sql_statement(
         "SELECT schema_name, sql_path AS sql_path FROM information_schema.schemata",
         session=session(),
         connections=MemoryConnections(),
@@ -111,7 +111,7 @@ async def test_result_column_type_fits_all_values_in_the_column(
     sql: str, kind: ColumnType, values: list
 ) -> None:
     """A client that is told of numbers fails at a text. Prepared statements are as robust."""
-    result = await answer(sql, session=session(), connections=MemoryConnections())
+    result = await execute_sql_statement(sql, session=session(), connections=MemoryConnections())
 
     assert isinstance(result, ResultSet)
     assert [column.type for column in result.columns] == [kind]

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.sql.source_list import SourceNode, build_group_member_rows
+from kingbus.sql.source_list import ReplicaFailoverNode, build_group_member_rows
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.sql.sessions import ask, session
 
@@ -13,10 +13,10 @@ SERVER = str(uuid.uuid4())
 COUNTED = ("ONLINE", "RECOVERING")
 
 
-def nodes(count: int) -> list[SourceNode]:
+def nodes(count: int) -> list[ReplicaFailoverNode]:
     """The first one leads, the last one is asked."""
     return [
-        SourceNode(
+        ReplicaFailoverNode(
             name=f"n{each}",
             host=f"10.0.0.{each}",
             port=3390,
@@ -28,13 +28,13 @@ def nodes(count: int) -> list[SourceNode]:
     ]
 
 
-def rows(told: list[SourceNode], chosen: str = "") -> dict[str, tuple[str, str]]:
+def rows(told: list[ReplicaFailoverNode], chosen: str = "") -> dict[str, tuple[str, str]]:
     """State and role by host."""
     made = build_group_member_rows(told, SERVER, "9.7.0", chosen=chosen)
     return {str(row[2]): (str(row[4]), str(row[5])) for row in made}
 
 
-def has_quorum(told: list[SourceNode]) -> bool:
+def has_quorum(told: list[ReplicaFailoverNode]) -> bool:
     """As a replica's monitor decides it."""
     members = build_group_member_rows(told, SERVER, "9.7.0")
     lost = sum(row[4] not in COUNTED for row in members)
@@ -78,4 +78,4 @@ async def test_replication_group_members_lists_relay_nodes_only_to_replica_serve
         asking = session(source)
         asking.is_server = is_server
         assert await ask(question, asking) == [[count]]
-        assert asking.keeps_list is is_server
+        assert asking.has_queried_node_list is is_server

@@ -8,32 +8,32 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MySQLError
-from kingbus.sql.conditions import LikePattern, compare
+from kingbus.sql.conditions import LikePattern, apply_sql_operator
 from kingbus.sql.statements import (
-    Do,
+    DoStatement,
     Kill,
-    Nothing,
+    NoOpStatement,
     PurgeLogs,
-    Set,
-    Show,
-    Transaction,
+    SetStatement,
+    ShowStatement,
+    TransactionControlStatement,
     UnsupportedAdminStatement,
     Use,
-    parse,
+    parse_sql_statement,
 )
 from kingbus.sql.syntax_tree import Call, Literal, Select, SystemVariable, UserVariable
 
 
 def code(sql: str) -> int:
     with pytest.raises(MySQLError) as caught:
-        parse(sql)
+        parse_sql_statement(sql)
     return caught.value.code
 
 
 def outcome(sql: str) -> int:
     """The error's number, or 0 for a statement."""
     try:
-        parse(sql)
+        parse_sql_statement(sql)
     except MySQLError as error:
         return error.code
     return 0
@@ -41,7 +41,9 @@ def outcome(sql: str) -> int:
 
 def test_select_columns_are_labelled_by_their_text_or_alias() -> None:
     """Names of columns are the text as written, or what AS says, or a bare alias."""
-    statement = parse("SELECT @@GLOBAL.SERVER_ID, @a AS `b c`, 'x' 'y', version() v LIMIT 1;")
+    statement = parse_sql_statement(
+        "SELECT @@GLOBAL.SERVER_ID, @a AS `b c`, 'x' 'y', version() v LIMIT 1;"
+    )
 
     assert isinstance(statement, Select)
     labels = [label for _, label in statement.items]
@@ -65,7 +67,7 @@ def test_select_columns_are_labelled_by_their_text_or_alias() -> None:
 )
 def test_comments_are_skipped_and_conditional_comments_are_parsed(sql: str) -> None:
     """Comments are skipped, conditional ones are read."""
-    statement = parse(sql)
+    statement = parse_sql_statement(sql)
 
     assert isinstance(statement, Select)
     assert statement.items[0][0] == Literal(1)
@@ -90,7 +92,7 @@ def test_comments_are_skipped_and_conditional_comments_are_parsed(sql: str) -> N
 )
 def test_string_number_null_and_boolean_literals_are_parsed(sql: str, value: object) -> None:
     """Strings with either quote and all escapes, numbers, NULL and truth."""
-    assert parse(f"SELECT {sql}").items[0][0] == Literal(value)
+    assert parse_sql_statement(f"SELECT {sql}").items[0][0] == Literal(value)
 
 
 @given(st.text(max_size=30))
@@ -98,16 +100,18 @@ def test_every_string_can_be_quoted(text: str) -> None:
     """A quoted text is read back as it was, whatever is in it."""
     quoted = text.replace("\\", "\\\\").replace("'", "''")
 
-    assert parse(f"SET @a = '{quoted}'").assignments[0].value == Literal(text.replace("\\", "\\"))
+    assert parse_sql_statement(f"SET @a = '{quoted}'").assignments[0].value == Literal(
+        text.replace("\\", "\\")
+    )
 
 
 def test_set_parses_user_session_and_global_assignments() -> None:
     """User, session and global variables, in one statement or several, by every spelling."""
-    statement = parse(
+    statement = parse_sql_statement(
         "SET @a := 1, @@session.autocommit=0, SESSION sql_mode='', GLOBAL x=1, @@y=2, Z=3"
     )
 
-    assert isinstance(statement, Set)
+    assert isinstance(statement, SetStatement)
     assert [(found.scope, found.name) for found in statement.assignments] == [
         ("user", "a"),
         ("session", "autocommit"),
@@ -116,90 +120,107 @@ def test_set_parses_user_session_and_global_assignments() -> None:
         ("session", "y"),
         ("session", "z"),
     ]
-    assert parse("SET NAMES 'utf8mb4' COLLATE utf8mb4_bin").assignments[0].scope == "names"
-    assert parse("SET CHARACTER SET utf8").assignments[0].scope == "names"
-    assert parse("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED") == Set(assignments=())
+    assert (
+        parse_sql_statement("SET NAMES 'utf8mb4' COLLATE utf8mb4_bin").assignments[0].scope
+        == "names"
+    )
+    assert parse_sql_statement("SET CHARACTER SET utf8").assignments[0].scope == "names"
+    assert parse_sql_statement(
+        "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"
+    ) == SetStatement(assignments=())
 
 
 def test_set_statement_for_prefix_is_parsed_and_ignored():
     """MariaDB's connectors send them with a query that has a timeout or a limit."""
-    plain = parse("SELECT 1")
-    assert parse("SET STATEMENT max_statement_time=1.5, SQL_SELECT_LIMIT=9 FOR SELECT 1") == plain
+    plain = parse_sql_statement("SELECT 1")
+    assert (
+        parse_sql_statement("SET STATEMENT max_statement_time=1.5, SQL_SELECT_LIMIT=9 FOR SELECT 1")
+        == plain
+    )
     for wrong, code in (
         ("max_statement_time=1", 1064),
         ("a=1 FOR SET STATEMENT a=1 FOR DO 1", 1235),
     ):
         with pytest.raises(MySQLError) as error:
-            parse(f"SET STATEMENT {wrong}")
+            parse_sql_statement(f"SET STATEMENT {wrong}")
         assert error.value.code == code
 
 
 @pytest.mark.parametrize(
     ("sql", "statement"),
     [
-        ("SHOW MASTER STATUS", Show(what="binary log status", old_words=True)),
-        ("SHOW BINARY LOG STATUS", Show(what="binary log status")),
-        ("show binlog status", Show(what="binary log status")),
-        ("SHOW BINARY LOGS", Show(what="binary logs")),
-        ("SHOW MASTER LOGS;", Show(what="binary logs", old_words=True)),
-        ("SHOW SLAVE HOSTS", Show(what="replicas", old_words=True)),
-        ("SHOW REPLICA STATUS FOR CHANNEL 'x'", Show(what="replica status", channel="x")),
-        ("SHOW FULL PROCESSLIST", Show(what="full processlist")),
-        ("SHOW GRANTS FOR CURRENT_USER()", Show(what="grants")),
-        ("SHOW GRANTS FOR 'repl'@'%'", Show(what="grants", user="repl")),
-        ("SHOW WARNINGS LIMIT 5", Show(what="warnings", limit=5)),
-        ("SHOW ERRORS", Show(what="errors")),
-        ("SHOW COLLATION LIKE 'utf8%'", Show(what="collation", pattern="utf8%")),
-        ("SHOW CHARACTER SET", Show(what="character set")),
-        ("SHOW CHARSET LIKE 'x'", Show(what="character set", pattern="x")),
-        ("SHOW STORAGE ENGINES", Show(what="engines")),
-        ("SHOW PLUGINS", Show(what="plugins")),
-        ("SHOW TABLES", Show(what="tables")),
+        (
+            "SHOW MASTER STATUS",
+            ShowStatement(show_kind="binary log status", uses_master_slave_terms=True),
+        ),
+        ("SHOW BINARY LOG STATUS", ShowStatement(show_kind="binary log status")),
+        ("show binlog status", ShowStatement(show_kind="binary log status")),
+        ("SHOW BINARY LOGS", ShowStatement(show_kind="binary logs")),
+        ("SHOW MASTER LOGS;", ShowStatement(show_kind="binary logs", uses_master_slave_terms=True)),
+        ("SHOW SLAVE HOSTS", ShowStatement(show_kind="replicas", uses_master_slave_terms=True)),
+        (
+            "SHOW REPLICA STATUS FOR CHANNEL 'x'",
+            ShowStatement(show_kind="replica status", channel="x"),
+        ),
+        ("SHOW FULL PROCESSLIST", ShowStatement(show_kind="full processlist")),
+        ("SHOW GRANTS FOR CURRENT_USER()", ShowStatement(show_kind="grants")),
+        ("SHOW GRANTS FOR 'repl'@'%'", ShowStatement(show_kind="grants", user="repl")),
+        ("SHOW WARNINGS LIMIT 5", ShowStatement(show_kind="warnings", limit=5)),
+        ("SHOW ERRORS", ShowStatement(show_kind="errors")),
+        ("SHOW COLLATION LIKE 'utf8%'", ShowStatement(show_kind="collation", pattern="utf8%")),
+        ("SHOW CHARACTER SET", ShowStatement(show_kind="character set")),
+        ("SHOW CHARSET LIKE 'x'", ShowStatement(show_kind="character set", pattern="x")),
+        ("SHOW STORAGE ENGINES", ShowStatement(show_kind="engines")),
+        ("SHOW PLUGINS", ShowStatement(show_kind="plugins")),
+        ("SHOW TABLES", ShowStatement(show_kind="tables")),
         (
             "SHOW FULL TABLES IN `a b` LIKE 't%'",
-            Show(what="full tables", database="a b", pattern="t%"),
+            ShowStatement(show_kind="full tables", database="a b", pattern="t%"),
         ),
-        ("DO 1, @@version AS x", Do(expressions=(Literal(1), SystemVariable("", "version")))),
+        (
+            "DO 1, @@version AS x",
+            DoStatement(expressions=(Literal(1), SystemVariable("", "version"))),
+        ),
         (
             "SHOW BINLOG EVENTS IN 'f' FROM 120 LIMIT 2, 3",
-            Show(what="binlog events", file="f", position=120, offset=2, limit=3),
+            ShowStatement(show_kind="binlog events", file="f", position=120, offset=2, limit=3),
         ),
         (
             "SHOW GLOBAL VARIABLES LIKE 'BINLOG_CHECKSUM'",
-            Show(what="variables", scope="global", pattern="BINLOG_CHECKSUM"),
+            ShowStatement(show_kind="variables", scope="global", pattern="BINLOG_CHECKSUM"),
         ),
-        ("SHOW SESSION STATUS", Show(what="status", scope="session")),
+        ("SHOW SESSION STATUS", ShowStatement(show_kind="status", scope="session")),
         ("KILL 16", Kill(thread_id=16, query_only=False)),
         ("KILL CONNECTION 16", Kill(thread_id=16, query_only=False)),
         ("KILL QUERY 16;", Kill(thread_id=16, query_only=True)),
         ("USE `mysql`", Use(database="mysql")),
-        ("BEGIN", Transaction(is_open=True)),
-        ("START TRANSACTION READ ONLY", Transaction(is_open=True)),
-        ("COMMIT WORK AND NO CHAIN", Transaction(is_open=False)),
-        ("ROLLBACK AND CHAIN", Transaction(is_open=True)),
-        ("ROLLBACK TO SAVEPOINT x", Nothing()),
-        ("RELEASE SAVEPOINT x", Nothing()),
-        ("UNLOCK TABLES", Nothing()),
+        ("BEGIN", TransactionControlStatement(is_open=True)),
+        ("START TRANSACTION READ ONLY", TransactionControlStatement(is_open=True)),
+        ("COMMIT WORK AND NO CHAIN", TransactionControlStatement(is_open=False)),
+        ("ROLLBACK AND CHAIN", TransactionControlStatement(is_open=True)),
+        ("ROLLBACK TO SAVEPOINT x", NoOpStatement()),
+        ("RELEASE SAVEPOINT x", NoOpStatement()),
+        ("UNLOCK TABLES", NoOpStatement()),
         ("PURGE BINARY LOGS TO './bin.000002'", PurgeLogs(to="./bin.000002")),
         ("purge master logs to 'x';", PurgeLogs(to="x")),
         (
             "PURGE BINARY LOGS BEFORE '2026-11-21 16:00:00'",
-            PurgeLogs(before=Literal("2026-11-21 16:00:00")),
+            PurgeLogs(before_time=Literal("2026-11-21 16:00:00")),
         ),
         (
             "PURGE BINARY LOGS BEFORE NOW() - INTERVAL 3 DAY",
-            PurgeLogs(before=Call("now", ()), seconds=3 * 86400),
+            PurgeLogs(before_time=Call("now", ()), interval_seconds=3 * 86400),
         ),
         (
             "PURGE BINARY LOGS BEFORE DATE_SUB(NOW(), INTERVAL 90 MINUTE)",
-            PurgeLogs(before=Call("now", ()), seconds=5400),
+            PurgeLogs(before_time=Call("now", ()), interval_seconds=5400),
         ),
         ("RESET MASTER", UnsupportedAdminStatement(name="RESET MASTER", privilege="RELOAD")),
     ],
 )
 def test_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object) -> None:
     """Each form, the old words and the new."""
-    assert parse(sql) == statement
+    assert parse_sql_statement(sql) == statement
 
 
 @pytest.mark.parametrize(
@@ -216,7 +237,7 @@ def test_statements_are_parsed_in_old_and_new_syntax(sql: str, statement: object
 def test_a_malformed_purge_is_a_syntax_error(sql: str, near: str) -> None:
     """1064 with the place, never another purge than the one meant."""
     with pytest.raises(MySQLError) as caught:
-        parse(sql)
+        parse_sql_statement(sql)
     assert caught.value.code == 1064
     assert f"near '{near}'" in caught.value.message
 
@@ -234,7 +255,7 @@ def test_a_malformed_purge_is_a_syntax_error(sql: str, near: str) -> None:
 )
 def test_parsed_statement_repr_hides_the_password(sql: str) -> None:
     """It is in the value that the parser gives, and no repr of that tells it."""
-    assert "hunter2" not in repr(parse(sql))
+    assert "hunter2" not in repr(parse_sql_statement(sql))
 
 
 @pytest.mark.parametrize(
@@ -289,7 +310,7 @@ def test_unparsable_statements_are_refused(sql: str, expected: int) -> None:
 def test_a_syntax_error_quotes_the_remaining_text_and_its_line() -> None:
     """The rest of the statement from the word that was not understood, and its line."""
     with pytest.raises(MySQLError, match="near 'FORM dual' at line 2"):
-        parse("SELECT 1 x\nFORM dual")
+        parse_sql_statement("SELECT 1 x\nFORM dual")
 
 
 @given(st.text(max_size=60))
@@ -361,7 +382,7 @@ def test_pathological_sql_input_parses_within_two_seconds(sql: str) -> None:
 
 def matches_like(pattern: str, text: str) -> bool:
     like = LikePattern(pattern)
-    return like.is_full_match(like.follow(text))
+    return like.is_full_match(like.advance_match(text))
 
 
 def naive_like(pattern: str, text: str) -> bool:
@@ -415,4 +436,4 @@ def test_like_escapes_and_ignores_case() -> None:
 )
 def test_values_are_compared_as_in_mysql(operator: str, values: list, result: object) -> None:
     """As MySQL compares: text without case, numbers as numbers, NULL with nothing."""
-    assert compare(operator, values) == result
+    assert apply_sql_operator(operator, values) == result

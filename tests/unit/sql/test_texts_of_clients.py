@@ -20,8 +20,8 @@ async def test_client_supplied_names_are_sanitized_and_limited_in_length() -> No
         await begin_dump(client)
         await until(lambda: server.replicas()[0].last_gtid)
         [shown] = server.replicas()
-        [(reading, _)] = server.reading()
-        exposition = metrics.exposition()
+        [(reading, _)] = server.iter_replica_files()
+        exposition = metrics.render_prometheus_text()
 
     assert registered.host == shown.host == r"\x1b[2J"
     for uuid in (registered.uuid, shown.uuid, reading):

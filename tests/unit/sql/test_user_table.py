@@ -2,14 +2,14 @@
 
 from dataclasses import replace
 
-from kingbus.accounts.users import ADMIN, MONITOR, OPERATE, REPLICATION
-from kingbus.security.requirement import Requirement
+from kingbus.accounts.users import ADMIN, OPERATE, REPLICATION, RIGHT_MONITOR
+from kingbus.security.requirement import AccountTlsRequirement
 from tests.support.replicas.served_properties import MemorySource, listed
 from tests.support.sql.sessions import ask, error, session
 
 USERS = [
-    listed("a", {REPLICATION, OPERATE}, "10.1.%", require=Requirement(kind="ANY")),
-    listed("a", {MONITOR}, channel=1),
+    listed("a", {REPLICATION, OPERATE}, "10.1.%", require=AccountTlsRequirement(kind="ANY")),
+    listed("a", {RIGHT_MONITOR}, channel=1),
     listed("root", {ADMIN}),
 ]
 
@@ -41,7 +41,7 @@ async def test_mysql_user_lists_accounts_without_password_hashes() -> None:
 
 async def test_a_bound_account_sees_only_its_channels_users() -> None:
     """The others do not exist for them."""
-    on = replace(session(source(), ADMIN), bound_to=1)
+    on = replace(session(source(), ADMIN), restricted_to_channel_id=1)
     assert await ask("SELECT user, host FROM mysql.user", on) == [["a", "%"]]
     assert await error("SHOW GRANTS FOR root", on) == 1141
     assert await error("SHOW CREATE USER root", on) == 1396

@@ -35,5 +35,5 @@ def test_audit_lines_do_not_affect_the_state_digest() -> None:
     """Who began later may have fewer lines for a while."""
     one, other = RelayState(), RelayState()
     added(one, 1)
-    other.skip(1)
+    other.skip_log_entry(1)
     assert one.digest() == other.digest()

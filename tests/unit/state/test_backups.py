@@ -24,12 +24,12 @@ def told(state: RelayState) -> dict[str, str]:
 
 def test_backup_record_can_be_added_replaced_and_removed() -> None:
     applied = Applied()
-    assert applied.apply(note("sunday", "a:1-5")).accepted
-    assert applied.apply(note("sunday", "a:1-9", time=7)).accepted
+    assert applied.apply(note("sunday", "a:1-5")).is_accepted
+    assert applied.apply(note("sunday", "a:1-9", time=7)).is_accepted
     assert applied.state.backups["sunday"] == (gtids("a:1-9"), 7)
     again = RelayState.from_record(applied.state.to_record())
     assert again.backups == applied.state.backups
-    assert applied.apply(forget("sunday")).accepted
+    assert applied.apply(forget("sunday")).is_accepted
     assert not applied.state.backups
     assert "no backup sunday" in applied.apply(forget("sunday")).reason
 
@@ -48,13 +48,13 @@ def test_backup_records_are_limited_in_number_and_size(monkeypatch: pytest.Monke
     """Of their number and of their size; a note can be replaced all the same."""
     monkeypatch.setattr(backups, "BACKUPS_MAX", 2)
     applied = Applied()
-    assert applied.apply(note("one", "a:1")).accepted
-    assert applied.apply(note("two", "a:1")).accepted
+    assert applied.apply(note("one", "a:1")).is_accepted
+    assert applied.apply(note("two", "a:1")).is_accepted
     assert "2 backups" in applied.apply(note("three", "a:1")).reason
-    assert applied.apply(note("two", "a:1-2")).accepted
+    assert applied.apply(note("two", "a:1-2")).is_accepted
     monkeypatch.setattr(backups, "BACKUPS_BYTES_MAX", 100)
     assert "exceed" in applied.apply(note("two", "a:1:3:5:7:9:11")).reason
-    assert applied.apply(note("two", "a:1-3")).accepted
+    assert applied.apply(note("two", "a:1-3")).is_accepted
 
 
 def test_state_saved_at_each_binlog_start_includes_the_backups_recorded_by_then() -> None:
@@ -80,7 +80,7 @@ def test_state_saved_at_each_binlog_start_includes_the_backups_recorded_by_then(
     for first in range(1, 4):
         purge = Command(purge=Purge(first_index=state.file(first).first_index))  # type: ignore[union-attr]
         state.apply(state.index + 1, purge)
-        whole = RelayState.from_record(state.at_start(starts[first]))
+        whole = RelayState.from_record(state.rebuild_state_at_oldest_file(starts[first]))
         assert told(whole) == known[first]
 
 

@@ -3,12 +3,12 @@
 import pytest
 
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.state.choice import REASON_FAILOVER, replaced
+from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
 from kingbus.state.relay_state import RelayState
 
 
 def apply(state: RelayState, **command: object) -> bool:
-    return state.apply(state.index + 1, Command(**command)).accepted
+    return state.apply(state.index + 1, Command(**command)).is_accepted
 
 
 def session(state: RelayState, name: str) -> bool:
@@ -30,7 +30,7 @@ def test_receiver_session_is_accepted_only_for_the_chosen_source(state: RelaySta
     """Also after a restart from a record, and whatever a former leader had under way."""
     state = RelayState.from_record(state.to_record())
     assert not session(state, "a")
-    next_one = replaced(
+    next_one = build_record_for_new_source(
         state.choice, state.executed, address="c:1", server_uuid="c", reason=REASON_FAILOVER
     )
     assert apply(state, source_choice=next_one) and not state.session

@@ -17,14 +17,14 @@ from kingbus.pb.command_pb2 import (
 )
 from kingbus.state.command import (
     COMMAND_VERSION,
-    TABLE_WILDCARDS_VERSION,
-    USER_TABLE_FILTER_VERSION,
+    MIN_VERSION_FOR_TABLE_WILDCARDS,
+    MIN_VERSION_FOR_USER_TABLE_FILTER,
     MalformedCommandError,
     UnknownCommandVersionError,
     decode,
     downgrade_session,
     encode,
-    split,
+    split_entry_data,
     version_needed,
 )
 
@@ -35,7 +35,7 @@ def test_commands_round_trip(packets: bytes, sequence: int) -> None:
     data = encode(Command(event_batch=EventBatch(sequence=sequence)), packets)
 
     command, raw = decode(data)
-    body, offset = split(data)
+    body, offset = split_entry_data(data)
 
     assert (command.version, command.event_batch.sequence) == (1, sequence)
     assert bytes(raw) == packets == data[offset:]
@@ -158,5 +158,5 @@ def test_table_filters_need_the_newer_command_version_only_for_wildcards_or_excl
     of_choice.source_choice.filtered.add(server_uuid="a", tables=["x.y", text])
     for command in of_user, of_choice:
         assert version_needed(command) == (
-            TABLE_WILDCARDS_VERSION if is_new else USER_TABLE_FILTER_VERSION
+            MIN_VERSION_FOR_TABLE_WILDCARDS if is_new else MIN_VERSION_FOR_USER_TABLE_FILTER
         )

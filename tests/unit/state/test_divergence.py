@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.pb.command_pb2 import Command, HistoryDiffers
-from kingbus.state.divergence import REASON_CHARS_MAX, DifferingSources
+from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX, DivergedSources
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import UUID_B, gtids, session_command
 from tests.support.state.applied_commands import gap, held_whole
@@ -20,16 +20,16 @@ def differs(uuid: str = A, **more: object) -> Command:
 def test_sessions_from_a_diverged_source_are_ignored_until_the_divergence_is_resolved() -> None:
     """The session ends, and the next one of that source is ignored, but not of another source."""
     applied = held_whole()
-    assert applied.apply(differs()).accepted
+    assert applied.apply(differs()).is_accepted
     state = applied.state
     assert state.session == 0
     assert state.executed == gtids("a:1-3") and len(state.files) == 1
     assert "differs from what is stored" in applied.apply(session_command()).reason
     assert "differs" in applied.apply(session_command(epoch=9)).reason
     applied.session(epoch=2, uuid=UUID_B)
-    assert state.differing.against(A), "it is remembered while another one is pulled from"
+    assert state.differing.get_divergence(A), "it is remembered while another one is pulled from"
 
-    assert applied.apply(differs(settled=True)).accepted
+    assert applied.apply(differs(settled=True)).is_accepted
     assert not state.differing
     applied.session(epoch=3)
 
@@ -51,7 +51,7 @@ def test_source_divergence_survives_serialization_and_raises_the_state_version()
     assert before < record.version == 4
     again = RelayState.from_record(record, applied.file_rows.values())
     assert again.digest() == applied.state.digest()
-    told = again.differing.against(A.upper())
+    told = again.differing.get_divergence(A.upper())
     assert told is not None and told.reason == "lost"
 
 
@@ -60,7 +60,7 @@ def test_source_divergence_survives_serialization_and_raises_the_state_version()
     [
         (differs(A.upper()), "without a server uuid"),
         (Command(history_differs=HistoryDiffers()), "without a server uuid"),
-        (differs(reason="x" * (REASON_CHARS_MAX + 1)), "too long"),
+        (differs(reason="x" * (DIVERGENCE_REASON_CHARS_MAX + 1)), "too long"),
         (differs(lost=b"x"), "GTID"),
         (differs(B, settled=True), "no difference is known"),
         (differs(channel=3), "channel 3"),
@@ -70,7 +70,7 @@ def test_an_invalid_divergence_report_is_ignored(wrong: Command, words: str) -> 
     """All nodes ignore it."""
     applied = held_whole()
     changes = applied.apply(wrong)
-    assert not changes.accepted and words in changes.reason
+    assert not changes.is_accepted and words in changes.reason
     assert not applied.state.differing
 
 
@@ -78,7 +78,7 @@ def test_accepting_the_gap_clears_the_divergence_and_requires_a_new_epoch() -> N
     """One command does both, so nothing is pulled before replicas with the old rows are cut off."""
     applied = held_whole()
     applied.apply(differs())
-    assert applied.apply(gap("a:4-9")).accepted
+    assert applied.apply(gap("a:4-9")).is_accepted
     assert not applied.state.differing
     assert "needs an epoch above" in applied.apply(session_command()).reason
     applied.session(epoch=2)
@@ -86,7 +86,7 @@ def test_accepting_the_gap_clears_the_divergence_and_requires_a_new_epoch() -> N
 
 def test_only_the_first_divergence_report_for_a_source_is_kept() -> None:
     """It names what was lost. A later report would name less, because the source has moved on."""
-    sources = DifferingSources()
+    sources = DivergedSources()
     first = HistoryDiffers(source_uuid=A, reason="first")
     assert not sources.take(first)
     assert sources.take(HistoryDiffers(source_uuid=A, reason="second")) == "already known"

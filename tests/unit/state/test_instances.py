@@ -4,20 +4,20 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.state.choice import REASON_FAILOVER, replaced
+from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
 from kingbus.state.command import (
-    CANDIDATE_PRIORITY_VERSION,
-    INSTANCES_VERSION,
+    MIN_VERSION_FOR_FAILOVER_PRIORITY,
+    MIN_VERSION_FOR_INSTANCE_LIST,
     min_version_for_source_choice,
 )
 from kingbus.state.instances import (
-    IllegalEditError,
-    Instance,
+    DatabaseInstance,
+    InvalidInstanceChangeError,
     edit,
-    instances_of,
+    list_instances,
     list_sources_to_rejoin,
-    note_rejoined,
-    note_roles,
+    record_former_source_rejoined,
+    record_roles_after_source_change,
     remove,
 )
 
@@ -32,7 +32,7 @@ def old_choice():
 
 
 def entries(choice):
-    return {each.address: each for each in instances_of(choice, SourceConfig(addresses=["b:1"]))}
+    return {each.address: each for each in list_instances(choice, SourceConfig(addresses=["b:1"]))}
 
 
 def roles(choice):
@@ -43,22 +43,26 @@ def test_instance_list_from_an_older_version_is_read_and_stays_backward_compatib
     choice = old_choice()
     assert roles(choice) == {"a:1": "source", "b:1": "replica", "c:1": "former-source"}
     assert [each.may_promote for each in entries(choice).values()] == [True, False, True]
-    note_rejoined(choice, "c")
+    record_former_source_rejoined(choice, "c")
     remove(choice, "c:1")
-    choice = replaced(choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
-    assert min_version_for_source_choice(choice) < INSTANCES_VERSION
+    choice = build_record_for_new_source(
+        choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
+    )
+    assert min_version_for_source_choice(choice) < MIN_VERSION_FOR_INSTANCE_LIST
 
 
 def test_failover_updates_the_source_and_former_source_roles():
     before = old_choice()
     edit(before, entries(before)["b:1"], {"identity": "b", "tls": {"SSL": "1"}})
-    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
-    note_roles(before, choice)
+    choice = build_record_for_new_source(
+        before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
+    )
+    record_roles_after_source_change(before, choice)
     assert roles(choice) == {"b:1": "source", "a:1": "former-source", "c:1": "former-source"}
     assert entries(choice)["b:1"].tls == {"SSL": "1"}
-    note_rejoined(choice, "a")
-    assert entries(choice)["a:1"] == Instance(address="a:1", identity="a", may_promote=True)
-    assert min_version_for_source_choice(choice) == INSTANCES_VERSION
+    record_former_source_rejoined(choice, "a")
+    assert entries(choice)["a:1"] == DatabaseInstance(address="a:1", identity="a", may_promote=True)
+    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_INSTANCE_LIST
 
 
 @pytest.mark.parametrize("found", [{"held": "it may have confirmed them"}, {"is_wiped": True}])
@@ -91,7 +95,7 @@ def test_filtered_server_stays_suspect_until_it_is_reseeded():
 )
 def test_instance_edits_cannot_change_the_sources_role_or_adopt_an_unknown_server(address, changes):
     choice = old_choice()
-    with pytest.raises(IllegalEditError):
+    with pytest.raises(InvalidInstanceChangeError):
         edit(choice, entries(choice)[address], changes)
 
 
@@ -100,12 +104,14 @@ def test_failover_priority_of_a_server_survives_failover_reseeding_and_rejoin(pr
     before = old_choice()
     assert entries(before)["a:1"].priority == 50
     edit(before, entries(before)["a:1"], {"priority": priority})
-    assert min_version_for_source_choice(before) == CANDIDATE_PRIORITY_VERSION
-    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
-    note_roles(before, choice)
-    note_rejoined(choice, "a")
+    assert min_version_for_source_choice(before) == MIN_VERSION_FOR_FAILOVER_PRIORITY
+    choice = build_record_for_new_source(
+        before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
+    )
+    record_roles_after_source_change(before, choice)
+    record_former_source_rejoined(choice, "a")
     edit(choice, entries(choice)["a:1"], {"role": "seeding"})
     edit(choice, entries(choice)["a:1"], {"role": "replica", "identity": "new"})
     assert entries(choice)["a:1"].priority == priority
     edit(choice, entries(choice)["a:1"], {"priority": 50})
-    assert min_version_for_source_choice(choice) == INSTANCES_VERSION
+    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_INSTANCE_LIST

@@ -26,9 +26,9 @@ def test_join_token_can_be_used_by_only_one_node() -> None:
     """Again by the same one is no error; it stays used whatever comes after."""
     applied = Applied()
     assert "no join token a" in applied.apply(token("a", by="n4")).reason
-    assert applied.apply(token("a")).accepted
+    assert applied.apply(token("a")).is_accepted
     for _ in range(2):
-        assert applied.apply(token("a", by="n4")).accepted
+        assert applied.apply(token("a", by="n4")).is_accepted
     for later in (token("a", by="n5"), token("a")):
         assert "used by n4" in applied.apply(later).reason
     assert applied.state.join_tokens["a"].used_by == "n4"
@@ -38,7 +38,7 @@ def test_revoked_join_token_cannot_be_used_or_revoked_again() -> None:
     """Nor by a node that was about to use it."""
     applied = Applied()
     applied.apply(token("a"))
-    assert applied.apply(revoked("a")).accepted
+    assert applied.apply(revoked("a")).is_accepted
     assert "no join token" in applied.apply(revoked("a")).reason
     assert "no join token" in applied.apply(token("a", by="n4")).reason
     assert not applied.state.join_tokens
@@ -60,11 +60,11 @@ def test_at_the_token_limit_the_oldest_finished_token_is_evicted(
     monkeypatch.setattr(join_tokens, "TOKENS_MAX", 3)
     applied = Applied()
     for name in ("a", "b", "c"):
-        assert applied.apply(token(name)).accepted
+        assert applied.apply(token(name)).is_accepted
     assert "3 unused join tokens" in applied.apply(token("d")).reason
     applied.apply(token("c", by="n4"))
     applied.apply(token("b", by="n5"))
-    assert applied.apply(token("d")).accepted
+    assert applied.apply(token("d")).is_accepted
     assert set(applied.state.join_tokens) == {"a", "c", "d"}
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
-from kingbus.state.choice import REASON_FAILOVER, replaced
-from kingbus.state.command import SOURCE_CHOICE_VERSION, decode, encode
+from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
+from kingbus.state.command import MIN_VERSION_FOR_SOURCE_RECORD, decode, encode
 from kingbus.state.promotion import get_unfinished_promotion, is_transition_allowed
 from kingbus.state.relay_state import RelayState
 
@@ -17,8 +17,8 @@ STATES = ("begun", "switched", "done", "calling-off", "called-off")
 def state_with(**fields):
     state, config = RelayState(), SourceConfig(addresses=["a:1", "b:1"], semi_sync=True)
     choice = SourceChoice(number=1, address="a:1", server_uuid="a", **fields)
-    assert state.apply(1, Command(source_config=config)).accepted
-    assert state.apply(2, Command(source_choice=choice)).accepted
+    assert state.apply(1, Command(source_config=config)).is_accepted
+    assert state.apply(2, Command(source_choice=choice)).is_accepted
     return state
 
 
@@ -57,7 +57,9 @@ def test_promotion_is_marked_switched_only_when_the_source_changes_to_its_candid
     """Nothing is known of the commits of any other server, and no guard may rewind the old one."""
     record = {"id": 1, "state": before, "candidate": "b:1", "is_cut_off": is_cut_off}
     choice = state_with(promotion=record, is_safe=True, is_guarded=True, incident="bin.1:9").choice
-    now = replaced(choice, GtidSet(), address=to, server_uuid="new", reason=REASON_FAILOVER)
+    now = build_record_for_new_source(
+        choice, GtidSet(), address=to, server_uuid="new", reason=REASON_FAILOVER
+    )
     assert (choice.promotion.state, now.promotion.state) == (before, after)
     assert now.is_safe == (after == "switched")
     assert now.retired[0].awaits_rejoin == (after == "switched" and is_cut_off)
@@ -68,7 +70,7 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
     state = state_with(is_safe=True)
     for semi_sync, is_safe in ((True, True), (False, False), (True, False)):
         config = SourceConfig(addresses=["a:1", "b:1"], semi_sync=semi_sync)
-        assert state.apply(state.index + 1, Command(source_config=config)).accepted
+        assert state.apply(state.index + 1, Command(source_config=config)).is_accepted
         assert state.choice.is_safe == is_safe
 
 
@@ -86,9 +88,11 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
 )
 def test_older_members_refuse_only_promotion_records_they_cannot_fully_read(fields):
     """As an entry and in a snapshot, also after a change of the source."""
-    state, version = state_with(**fields), 13 if fields else SOURCE_CHOICE_VERSION
+    state, version = state_with(**fields), 13 if fields else MIN_VERSION_FOR_SOURCE_RECORD
     assert decode(encode(Command(source_choice=state.choice)))[0].version == version
     record = state.to_record()
     assert record.version == version and RelayState.from_record(record).choice == state.choice
-    now = replaced(state.choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
+    now = build_record_for_new_source(
+        state.choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
+    )
     assert decode(encode(Command(source_choice=now)))[0].version <= version

@@ -32,7 +32,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state import batches, packed_sets
 from kingbus.state.batches import compress_closed_file_gtids
-from kingbus.state.changes import Changes
+from kingbus.state.changes import CommandResult
 from kingbus.state.command import COMMAND_VERSION, version_needed
 from kingbus.state.records import STATE_VERSION, UnknownStateVersionError, build_state_record
 from kingbus.state.relay_state import RelayState
@@ -59,13 +59,13 @@ def test_executed_gtids_and_visible_position_advance_only_at_transaction_end() -
     applied.batch(cutter, file, packets[:6])  # transaction 1, and half of 2
     assert applied.state.executed == gtids("a:1")
     assert applied.state.visible.position == packets[3].event.end
-    assert applied.state.last_gtid.endswith(":1")
+    assert applied.state.last_complete_gtid.endswith(":1")
     assert applied.state.in_transaction
 
     applied.batch(cutter, file, packets[6:12])  # the rest of 2, and 3
     assert applied.state.executed == gtids("a:1-3")
     assert applied.state.visible.position == packets[11].event.end
-    assert applied.state.last_gtid.endswith(":3")
+    assert applied.state.last_complete_gtid.endswith(":3")
     assert not applied.state.in_transaction
 
 
@@ -78,12 +78,12 @@ def test_new_receiver_session_discards_the_unfinished_transaction() -> None:
 
     changes = applied.apply(session_command())
 
-    assert changes.truncated_batch is not None
-    at, row = changes.truncated_batch
+    assert changes.truncated_batch_row is not None
+    at, row = changes.truncated_batch_row
     assert at == begun
     assert (row.packets, row.end_position) == (4, packets[3].event.end)
     assert GtidSet.decode(row.gtids) == gtids("a:1")
-    assert begun + 1 in changes.deleted_batches
+    assert begun + 1 in changes.deleted_batch_indexes
     assert applied.visible(1) == file.bytes(end=packets[3].event.end)
     assert applied.state.executed == gtids("a:1")
 
@@ -112,8 +112,8 @@ def test_large_batch_row_records_the_byte_range_eligible_for_sendfile(
 
     changes = applied.apply(session_command())
 
-    assert changes.truncated_batch is not None
-    _, row = changes.truncated_batch
+    assert changes.truncated_batch_row is not None
+    _, row = changes.truncated_batch_row
     assert row.packets == 10
     assert not row.HasField("first_sequence")
     assert not row.HasField("last_gtid")
@@ -128,8 +128,8 @@ def test_index_row_is_deleted_if_its_batch_holds_only_an_abandoned_transaction()
 
     changes = applied.apply(session_command())
 
-    assert changes.truncated_batch is None
-    assert list(changes.deleted_batches) == [begun]
+    assert changes.truncated_batch_row is None
+    assert list(changes.deleted_batch_indexes) == [begun]
 
 
 def test_interrupted_transaction_is_stored_once_when_a_new_session_resends_it() -> None:
@@ -138,7 +138,7 @@ def test_interrupted_transaction_is_stored_once_when_a_new_session_resends_it() 
     applied.batch(cutter, file, packets[:6])
     cutter = applied.session()
 
-    assert applied.batch(cutter, file, packets[4:]).accepted
+    assert applied.batch(cutter, file, packets[4:]).is_accepted
     assert applied.visible(1) == file.bytes()
     assert applied.state.executed == gtids("a:1-3")
 
@@ -152,7 +152,7 @@ def test_only_the_valid_session_and_the_next_sequence_count() -> None:
     assert "session" in applied.apply(batch_command(stale), raw).reason
 
     meta, raw = new.cut(file, packets[:4])
-    assert applied.apply(batch_command(meta), raw).accepted
+    assert applied.apply(batch_command(meta), raw).is_accepted
     assert "sequence" in applied.apply(batch_command(meta), raw).reason
 
     new.sequence += 1
@@ -196,7 +196,7 @@ def test_receiver_session_with_an_older_epoch_is_refused() -> None:
     applied, _, _, _ = opened()
     assert "epoch" in applied.apply(session_command(epoch=0)).reason
     assert "epoch" in applied.apply(session_command(epoch=1, uuid=UUID_B)).reason
-    assert applied.apply(session_command(epoch=2, uuid=UUID_B)).accepted
+    assert applied.apply(session_command(epoch=2, uuid=UUID_B)).is_accepted
     assert len(applied.state.source_uuids) == 2
 
 
@@ -274,7 +274,7 @@ def test_skipped_binlog_range_stays_a_gap_even_if_the_next_transaction_is_abando
     assert applied.state.visible.position == skipped_to
 
     cutter = applied.session()
-    assert applied.batch(cutter, file, packets[4:]).accepted
+    assert applied.batch(cutter, file, packets[4:]).is_accepted
     gap = applied.state.files[0].gaps[0]
     assert (gap.start, gap.end) == (packets[0].event.start, skipped_to)
     assert len(applied.state.files[0].gaps) == 1
@@ -293,7 +293,7 @@ def test_skip_command_advances_the_position_only_if_contiguous_with_the_binlog()
             "start_position": start,
             "end_position": end,
         }
-        return applied.apply(Command(source_skip=SourceSkip(**fields | other))).accepted
+        return applied.apply(Command(source_skip=SourceSkip(**fields | other))).is_accepted
 
     for name in ("channel", "session", "sequence", "epoch", "start_position", "end_position"):
         assert not skip(**{name: 9})
@@ -304,7 +304,7 @@ def test_skip_command_advances_the_position_only_if_contiguous_with_the_binlog()
     applied.session()
     assert skip() and not skip()
     assert (state.visible.position, state.next_sequence) == (end, 1)
-    assert applied.batch(applied.session(), file, packets[4:]).accepted
+    assert applied.batch(applied.session(), file, packets[4:]).is_accepted
     assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(start, end)]
 
 
@@ -319,7 +319,7 @@ def test_binlog_file_row_is_closed_when_the_next_file_begins() -> None:
 
     (closed,) = changes.file_rows
     begun = applied.state.files[-1]
-    assert changes.checkpoint_due
+    assert changes.should_save_state_soon
     assert (closed.closed, closed.end_position, closed.last_index) == (
         True,
         file.end,
@@ -345,7 +345,7 @@ def test_binlog_metadata_records_the_receive_times_of_its_first_and_last_batch()
         meta.received_time = time
         command = batch_command(meta)
         assert version_needed(command) == 4
-        assert applied.apply(command, raw).accepted
+        assert applied.apply(command, raw).is_accepted
     assert (row.first_received, row.last_received) == (500, 550)
     assert applied.state.to_record().version == 4
 
@@ -358,10 +358,10 @@ def test_a_purge_removes_whole_files_and_never_the_open_file() -> None:
     changes = applied.batch(cutter, second, packets_of(second.events))
 
     middle = applied.apply(Command(purge=Purge(first_index=changes.index - 1)))
-    assert not middle.accepted
+    assert not middle.is_accepted
     done = applied.apply(Command(purge=Purge(first_index=changes.index + 100)))
 
-    assert (done.deleted_files, done.deleted_batches) == ([1], range(2, changes.index))
+    assert (done.deleted_files, done.deleted_batch_indexes) == ([1], range(2, changes.index))
     assert list(applied.rows) == [changes.index]
     assert applied.state.purged == gtids("a:1-3")
     assert [row.ordinal for row in applied.state.files] == [2]
@@ -378,7 +378,7 @@ def history() -> tuple[Applied, list[tuple[int, Command, int]], dict[int, StateR
     starts: dict[int, StateRecord] = {}
     take = applied.apply
 
-    def apply(command: Command, packets: bytes = b"") -> Changes:
+    def apply(command: Command, packets: bytes = b"") -> CommandResult:
         changes = take(command, packets)
         commands.append((changes.index, command, len(packets)))
         if changes.start is not None:
@@ -403,7 +403,7 @@ def history() -> tuple[Applied, list[tuple[int, Command, int]], dict[int, StateR
                 packets = packets[:-2]
                 number -= 1
             for at in range(0, len(packets), 3):
-                assert applied.batch(cutter, file, packets[at : at + 3]).accepted
+                assert applied.batch(cutter, file, packets[at : at + 3]).is_accepted
             assert applied.state.in_transaction == bool(part)
             apply(Command(server_config=ServerConfig(member_id=part, address=f"h:{number}")))
             apply(Command(user_changes=UserChanges(users=[User(name=f"u{number}")])))
@@ -431,9 +431,9 @@ def test_replaying_the_raft_log_from_the_start_of_any_binlog_gives_the_same_stat
     state = applied.state
     begins_at = state.file(first).first_index
     if first > 1:
-        assert applied.apply(Command(purge=Purge(first_index=begins_at))).accepted
+        assert applied.apply(Command(purge=Purge(first_index=begins_at))).is_accepted
         assert state.files[0].ordinal == first
-    whole = state.at_start(starts[first])
+    whole = state.rebuild_state_at_oldest_file(starts[first])
 
     late = RelayState.from_record(whole)
     assert (late.index, late.files) == (begins_at - 1, [])
@@ -453,8 +453,8 @@ def test_replaying_the_raft_log_from_the_start_of_any_binlog_gives_the_same_stat
         meta.sequence = applied.state.next_sequence
         mine = applied.apply(batch_command(meta), raw)
         theirs = late.apply(mine.index, batch_command(meta), packet_bytes=len(raw))
-        assert (mine.accepted, mine.reason) == (theirs.accepted, theirs.reason)
-        assert mine.accepted == (name == "binlog.000009")
+        assert (mine.is_accepted, mine.reason) == (theirs.is_accepted, theirs.reason)
+        assert mine.is_accepted == (name == "binlog.000009")
     assert late.digest() == state.digest()
 
 
@@ -488,7 +488,7 @@ def test_packed_gtid_sets_give_the_same_state_as_unpacked_sets(
                     == bare.state.find_start_file_for_gtids(had).ordinal
                 )
         mine, theirs = (each.apply(Command(purge=purge)) for each in (applied, bare))
-        assert (mine.accepted, mine.file_rows) == (theirs.accepted, theirs.file_rows)
+        assert (mine.is_accepted, mine.file_rows) == (theirs.is_accepted, theirs.file_rows)
         for ordinal in mine.deleted_files:
             del applied.file_rows[ordinal]
     assert applied.state.purged == bare.state.purged
@@ -504,7 +504,7 @@ def test_a_file_row_read_before_a_purge_still_yields_its_previous_gtids(
     state, row = applied.state, applied.state.file(5)
     assert row is not None and not row.previous_gtids
     before = state.previous_gtids(row)
-    assert applied.apply(Command(purge=Purge(first_index=row.first_index))).accepted
+    assert applied.apply(Command(purge=Purge(first_index=row.first_index))).is_accepted
     assert state.previous_gtids(row) == before == state.get_row_with_gtid_sets(row).previous_gtids
 
 
@@ -519,7 +519,7 @@ def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
     for number in range(1, 7):
         file = BinlogFile(f"binlog.{number:06}", UUID_A, applied.state.executed.copy())
         file.transaction(number)
-        assert applied.batch(cutter, file, packets_of(file.events)).accepted
+        assert applied.batch(cutter, file, packets_of(file.events)).is_accepted
     compress_closed_file_gtids(applied.state)
     between = applied.state.files[1:-1]
     assert max(row.ByteSize() for row in between) < 1000
@@ -550,10 +550,10 @@ def test_binlog_name_cannot_be_reused_within_an_epoch_even_after_a_purge() -> No
     changes = applied.batch(cutter, second, packets_of(second.events))
     applied.apply(Command(purge=Purge(first_index=changes.index)))
     again = applied.batch(cutter, file_a(), packets_of(file_a().events))
-    assert (again.accepted, "was held already" in again.reason) == (False, True)
+    assert (again.is_accepted, "was held already" in again.reason) == (False, True)
 
     cutter = applied.session(epoch=2, uuid=UUID_B)
-    assert applied.batch(cutter, file_a(), packets_of(file_a().events)).accepted
+    assert applied.batch(cutter, file_a(), packets_of(file_a().events)).is_accepted
     assert applied.state.files[-1].served_name == "e2-binlog.000001"
     again = applied.batch(cutter, file_a(), packets_of(file_a().events))
     assert "was held already" in again.reason
@@ -562,12 +562,12 @@ def test_binlog_name_cannot_be_reused_within_an_epoch_even_after_a_purge() -> No
 def behind_a_gap() -> tuple[Applied, BinlogFile]:
     """Transactions 1-3 of a, a gap of b:1-4, and then the first file of b."""
     applied = held_whole()
-    assert applied.apply(gap("b:1-4")).accepted
+    assert applied.apply(gap("b:1-4")).is_accepted
     cutter = applied.session(epoch=2, uuid=UUID_B)
     file = BinlogFile("binlog.000001", UUID_B, gtids("a:1-3,b:1-4"))
     file.transaction(5)
     changes = applied.batch(cutter, file, packets_of(file.events))
-    assert changes.accepted, changes.reason
+    assert changes.is_accepted, changes.reason
     return applied, file
 
 
@@ -578,7 +578,7 @@ def test_an_accepted_gap_ends_the_session_and_counts_as_executed() -> None:
     applied = held_whole()
     changes = applied.apply(gap("b:1-4,a:1-3"))
     state = applied.state
-    assert changes.accepted and changes.checkpoint
+    assert changes.is_accepted and changes.checkpoint
     assert state.session == 0
     assert state.executed == gtids("a:1-3,b:1-4") and not state.purged
     assert state.accepted_gap == gtids("b:1-4")
@@ -617,7 +617,7 @@ def test_accepted_gtid_gap_requires_a_new_epoch_so_the_old_binlog_is_not_continu
     assert "gap" in applied.apply(session_command()).reason
     assert applied.state.session == 0
     applied.session(epoch=2)
-    assert not applied.apply(session_command(epoch=2)).accepted
+    assert not applied.apply(session_command(epoch=2)).is_accepted
     applied.session(epoch=3)
     assert applied.state.accepted_gap == gtids("b:1-4"), "until a file begins"
 
@@ -627,7 +627,7 @@ def test_accept_gap_is_ignored_for_stored_gtids_malformed_sets_or_an_empty_relay
     applied = held_whole()
     assert "missing" in applied.apply(gap("a:2")).reason
     broken = Command(accept_gap=AcceptGap(gtids=b"x"))
-    assert not applied.apply(broken).accepted
+    assert not applied.apply(broken).is_accepted
     assert "empty" in Applied().apply(gap("a:2")).reason
 
 
@@ -635,9 +635,9 @@ def test_second_different_cluster_key_command_is_refused() -> None:
     """What was sealed with it must stay readable. The same key again is no error."""
     applied = Applied()
 
-    assert applied.apply(Command(cluster_key=ClusterKey(key_id="one"))).accepted
-    assert applied.apply(Command(cluster_key=ClusterKey(key_id="one"))).accepted
-    assert not applied.apply(Command(cluster_key=ClusterKey(key_id="two"))).accepted
+    assert applied.apply(Command(cluster_key=ClusterKey(key_id="one"))).is_accepted
+    assert applied.apply(Command(cluster_key=ClusterKey(key_id="one"))).is_accepted
+    assert not applied.apply(Command(cluster_key=ClusterKey(key_id="two"))).is_accepted
     assert applied.state.cluster_key == ClusterKey(key_id="one")
 
 
@@ -647,7 +647,7 @@ def test_first_server_certificate_committed_with_the_next_serial_number_wins() -
 
     for number, accepted in ((2, False), (1, True), (1, False), (2, True)):
         made = ServerCertificate(number=number, certificate=str(applied.state.index))
-        assert applied.apply(Command(server_certificate=made)).accepted == accepted
+        assert applied.apply(Command(server_certificate=made)).is_accepted == accepted
     record = applied.state.to_record()
     assert record.version == 4, "an older program would lose it"
     again = RelayState.from_record(record)
@@ -741,7 +741,7 @@ def test_state_with_a_partly_purged_binlog_has_a_version_older_programs_refuse(m
     purge = Purge(first_index=applied.state.index + 1, description=b"described", mark=mark)
     command = Command(purge=purge)
     changes = applied.apply(command)
-    assert changes.accepted, changes.reason
+    assert changes.is_accepted, changes.reason
     assert applied.state.to_record().version == version_needed(command)
     if changes.start is not None:
         assert changes.start[1].version == version_needed(command)
@@ -769,7 +769,7 @@ def test_resume_by_position_starts_at_the_last_stored_transaction_to_recheck_it(
     assert point.dump_position == packets[0].event.start
     assert point.executed == gtids("a:1")
     assert point.file_created == file.created
-    assert point.held_files == {file.name: file.created}
+    assert point.creation_time_by_stored_file == {file.name: file.created}
     point.executed.add(UUID_B, "", 1, 1)
     assert applied.state.executed == gtids("a:1"), "the stream owns a copy"
 
@@ -783,7 +783,11 @@ def test_an_empty_relay_or_a_new_epoch_resumes_by_gtid() -> None:
 
     point = applied.state.resume_point()
 
-    assert (point.by_position, point.file_name, point.held_files) == (False, "", {})
+    assert (point.by_position, point.file_name, point.creation_time_by_stored_file) == (
+        False,
+        "",
+        {},
+    )
     assert point.last_transaction is None
     assert point.executed == gtids("a:1-3")
 
@@ -850,7 +854,7 @@ def test_event_batch_with_invalid_metadata_is_rejected_without_changing_state(
 
     changes = applied.apply(batch_command(meta), raw)
 
-    assert not changes.accepted, meta
+    assert not changes.is_accepted, meta
 
 
 @pytest.mark.parametrize(
@@ -865,7 +869,7 @@ def test_batch_with_an_invalid_gtid_uuid_or_number_is_ignored(
     meta, raw = cutter.cut(file, packets[:4])
     meta.gtid_runs[0].uuid, meta.gtid_runs[0].first, meta.gtid_runs[0].last = uuid, first, last
 
-    assert not applied.apply(batch_command(meta), raw).accepted
+    assert not applied.apply(batch_command(meta), raw).is_accepted
 
 
 @pytest.mark.parametrize("tag", ["\ufffd", "Upper", "9", "a" * 33, "a b"])
@@ -875,7 +879,7 @@ def test_batch_with_an_invalid_gtid_tag_is_ignored(tag: str) -> None:
     meta, raw = cutter.cut(file, packets[:4])
     meta.gtid_runs[0].tag = tag
 
-    assert not applied.apply(batch_command(meta), raw).accepted
+    assert not applied.apply(batch_command(meta), raw).is_accepted
 
 
 def test_a_transaction_is_stored_only_once() -> None:
@@ -894,7 +898,7 @@ def test_a_transaction_is_stored_only_once() -> None:
 
         changes = applied.batch(cutter, again, packets_of(again.events[start:]))
 
-        assert not changes.accepted
+        assert not changes.is_accepted
 
 
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 6)), min_size=1, max_size=6))
@@ -908,8 +912,8 @@ def test_a_batch_holds_each_transaction_once(numbers: list[tuple[str, int]]) -> 
 
     changes = applied.batch(cutter, file, packets_of(file.events[before:]))
 
-    assert changes.accepted == (len(set(numbers)) == len(numbers)), changes.reason
-    if changes.accepted:
+    assert changes.is_accepted == (len(set(numbers)) == len(numbers)), changes.reason
+    if changes.is_accepted:
         together = ",".join(f"{name}:{number}" for name, number in numbers)
         assert applied.state.executed == gtids(together)
 
@@ -950,7 +954,7 @@ def test_event_split_across_batches_becomes_visible_only_when_complete() -> None
 
     for packet in packets:
         assert applied.state.visible.position == file.events[1].end
-        assert applied.batch(cutter, file, [packet]).accepted
+        assert applied.batch(cutter, file, [packet]).is_accepted
         record = applied.state.to_record()
         applied.state = RelayState.from_record(record, applied.file_rows.values())
 
@@ -966,7 +970,7 @@ def test_new_receiver_session_discards_a_partially_received_event() -> None:
 
     cutter = applied.session()
 
-    assert applied.batch(cutter, file, packets).accepted
+    assert applied.batch(cutter, file, packets).is_accepted
 
 
 def test_adjacent_skipped_binlog_ranges_merge_into_one_gap() -> None:
@@ -977,7 +981,7 @@ def test_adjacent_skipped_binlog_ranges_merge_into_one_gap() -> None:
     )
     cutter = applied.session()
     hole = packets[8].event.start - packets[4].event.start
-    assert applied.batch(cutter, file, packets[8:], gap_before=hole).accepted
+    assert applied.batch(cutter, file, packets[8:], gap_before=hole).is_accepted
 
     (gap,) = applied.state.files[0].gaps
     assert (gap.start, gap.end) == (file.events[2].start, packets[8].event.start)
@@ -1001,8 +1005,8 @@ def test_binlog_file_row_tracks_event_times_and_the_last_transaction() -> None:
 def test_command_without_a_kind_is_ignored() -> None:
     """A command without a kind is ignored, and its index counts as applied."""
     applied = Applied()
-    assert not applied.apply(Command(version=1)).accepted
-    applied.state.skip(7)
+    assert not applied.apply(Command(version=1)).is_accepted
+    applied.state.skip_log_entry(7)
     assert applied.state.index == 7
 
 
@@ -1136,13 +1140,13 @@ class Histories(RuleBasedStateMachine):
         meta, raw = self.cutter.cut(file, chunk, gap_before=gap)
         changes = self.applied.apply(batch_command(meta), raw)
         self.sent.append((batch_command(meta), raw))
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
 
     @precondition(lambda self: self.sent)
     @rule(data=st.data())
     def repeat(self, data: st.DataObject) -> None:
         command, raw = data.draw(st.sampled_from(self.sent))
-        assert not self.applied.apply(command, raw).accepted
+        assert not self.applied.apply(command, raw).is_accepted
 
     @rule()
     def stop(self) -> None:
@@ -1180,7 +1184,7 @@ class Histories(RuleBasedStateMachine):
                     shown.add(event.gtid[0], event.gtid[1], event.gtid[2], event.gtid[2])
         assert shown == state.executed
         if last is not None:
-            assert state.last_gtid == format_gtid(*last)
+            assert state.last_complete_gtid == format_gtid(*last)
         names = [row.served_name for row in state.files]
         assert len(set(names)) == len(names)
 
@@ -1200,7 +1204,7 @@ def test_a_start_has_the_users_of_its_time_without_a_copy_of_all() -> None:
     cutter = applied.session()
     users = {f"u{number}": "a" for number in range(50)}
     change = UserChanges(users=[user(*each) for each in users.items()])
-    assert applied.apply(Command(user_changes=change)).accepted
+    assert applied.apply(Command(user_changes=change)).is_accepted
     known, starts = {}, {}
     for part in range(1, 6):
         known[part] = dict(users)
@@ -1213,15 +1217,15 @@ def test_a_start_has_the_users_of_its_time_without_a_copy_of_all() -> None:
         for right in "bc":  # the second change of one between two files counts as well
             users |= {f"u{part}": right, f"new{part}": right}
             change = UserChanges(users=[user(f"u{part}", right), user(f"new{part}", right)])
-            assert applied.apply(Command(user_changes=change)).accepted
+            assert applied.apply(Command(user_changes=change)).is_accepted
         users.pop(f"u{part + 20}")
         applied.apply(Command(user_changes=UserChanges(dropped=[f"u{part + 20}", "nobody"])))
 
     state = RelayState.from_record(state.to_record(), applied.file_rows.values())
     for first in range(1, 6):
         purge = Command(purge=Purge(first_index=state.file(first).first_index))
-        assert state.apply(state.index + 1, purge).accepted == (first > 1)
-        whole = state.at_start(starts[first])
+        assert state.apply(state.index + 1, purge).is_accepted == (first > 1)
+        whole = state.rebuild_state_at_oldest_file(starts[first])
         assert {each.name: each.rights[0] for each in whole.users} == known[first]
         assert not whole.whole_version
         assert whole.version == 2
@@ -1295,7 +1299,7 @@ def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: i
 
     def apply(command: Command, packets: bytes = b"") -> None:
         changes = applied.apply(command, packets)
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
         commands.append((changes.index, command, len(packets)))
         starts.update([changes.start] if changes.start else [])
 
@@ -1313,7 +1317,7 @@ def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: i
     if first > 1:
         apply(Command(purge=Purge(first_index=state.file(first).first_index)))
     assert state.purged == gtids({1: "a:2:4:6", 2: "a:1-2:4:6", 3: "a:1-4:6"}[first])
-    late = RelayState.from_record(state.at_start(starts[first]))
+    late = RelayState.from_record(state.rebuild_state_at_oldest_file(starts[first]))
     for index, command, size in commands:
         late.apply(index, command, packet_bytes=size)
     assert late.digest() == state.digest() and late.files == state.files
@@ -1328,7 +1332,7 @@ def test_purging_gap_takes_precedence_over_a_file_keeping_gap_at_the_same_positi
     applied = held_whole()
     for number, each in enumerate(keeps, 4):
         told = AcceptGap(gtids=gtids(f"a:{number}").encode(), keeps_files=each)
-        assert applied.apply(Command(accept_gap=told)).accepted
+        assert applied.apply(Command(accept_gap=told)).is_accepted
     file = file_a("binlog.000002", "a:1-5")
-    assert applied.batch(applied.session(epoch=2), file, packets_of(file.events)).accepted
+    assert applied.batch(applied.session(epoch=2), file, packets_of(file.events)).is_accepted
     assert len(applied.state.files) == 1 and applied.state.purged == gtids("a:1-5")

@@ -6,19 +6,19 @@ from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.retention import (
-    Policy,
+    NodeDiskUsage,
     ReplicaRetentionNeed,
     RetentionClock,
-    Usage,
+    RetentionPolicy,
     compute_database_budget,
-    decide,
+    decide_automatic_purge,
     estimate_file_receive_times,
     limit_segment_size,
     purge_before,
     purge_to,
 )
 
-NOBODY_KEEPS = Policy(keep_seconds=0.5, files_min=1)
+NOBODY_KEEPS = RetentionPolicy(file_age_seconds_max=0.5, files_min=1)
 
 
 def rows(*starts: int, times: tuple[int, ...] = ()) -> list[FileRow]:
@@ -41,10 +41,10 @@ def rows(*starts: int, times: tuple[int, ...] = ()) -> list[FileRow]:
     return found
 
 
-def usage(*sizes: int, reserve: int = 1000, index: int = 100, segment: int = 100) -> Usage:
+def usage(*sizes: int, reserve: int = 1000, index: int = 100, segment: int = 100) -> NodeDiskUsage:
     """Segments that begin at 1, 11, 21 and so on."""
-    return Usage(
-        starts=[1 + 10 * number for number in range(len(sizes))],
+    return NodeDiskUsage(
+        segment_first_indexes=[1 + 10 * number for number in range(len(sizes))],
         sizes=sizes,
         segment_bytes=segment,
         reserve_bytes=reserve,
@@ -59,7 +59,7 @@ def worlds(draw):
     sizes = draw(st.lists(st.integers(1, segment + 20), min_size=1, max_size=12))
     reserve = draw(st.integers(0, 1500))
     disk = usage(*sizes, reserve=reserve, index=draw(st.integers(0, 200)), segment=segment)
-    last = disk.starts[-1] + 9
+    last = disk.segment_first_indexes[-1] + 9
     starts = sorted(draw(st.sets(st.integers(1, last), min_size=1, max_size=12)))
     times = sorted(draw(st.lists(st.integers(1, 1000), min_size=len(starts), max_size=len(starts))))
     files = rows(*starts, times=tuple(times))
@@ -74,10 +74,10 @@ def worlds(draw):
             max_size=4,
         )
     )
-    policy = Policy(
-        keep_seconds=draw(st.none() | st.floats(0, 900)),
+    policy = RetentionPolicy(
+        file_age_seconds_max=draw(st.none() | st.floats(0, 900)),
         files_min=draw(st.integers(0, 8)),
-        replica_seconds=draw(st.floats(0, 200)),
+        absent_replica_wait_seconds=draw(st.floats(0, 200)),
     )
     return disk, files, needs, policy
 
@@ -86,14 +86,19 @@ def worlds(draw):
 def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
     """What is kept always fits: its segments, the two extra ones, and the index."""
     disk, files, needs, policy = world
-    made = decide(files, reserve_index=disk.first_needed(), policy=policy, needs=needs, now=1000.0)
+    made = decide_automatic_purge(
+        files, reserve_index=disk.oldest_index_that_fits(), policy=policy, needs=needs, now=1000.0
+    )
     assert made.first in files
     kept = disk.count_retained_bytes_from(made.first.first_index)
     fits = kept <= disk.target
     if fits:
-        at = len([start for start in disk.starts if start <= made.first.first_index]) - 1
-        left = Usage(
-            starts=disk.starts[at:],
+        at = (
+            len([start for start in disk.segment_first_indexes if start <= made.first.first_index])
+            - 1
+        )
+        left = NodeDiskUsage(
+            segment_first_indexes=disk.segment_first_indexes[at:],
             sizes=disk.sizes[at:],
             segment_bytes=disk.segment_bytes,
             reserve_bytes=disk.reserve_bytes,
@@ -103,15 +108,19 @@ def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
         too_full = max(0, disk.sizes[-1] - disk.segment_bytes)
         assert left.allocated_disk_bytes + disk.index_bytes <= disk.reserve_bytes + too_full
     else:
-        assert made.first == files[-1] or made.first.first_index >= disk.starts[-1]
+        assert made.first == files[-1] or made.first.first_index >= disk.segment_first_indexes[-1]
 
 
 @given(worlds())
 def test_no_more_goes_than_the_reserve_asks_for(world):
     """Without an age, purging one file less would not have been enough."""
     disk, files, needs, _ = world
-    made = decide(
-        files, reserve_index=disk.first_needed(), policy=Policy(), needs=needs, now=1000.0
+    made = decide_automatic_purge(
+        files,
+        reserve_index=disk.oldest_index_that_fits(),
+        policy=RetentionPolicy(),
+        needs=needs,
+        now=1000.0,
     )
     at = files.index(made.first)
     assert bool(made.reason) == (at > 0)
@@ -126,14 +135,16 @@ def test_age_respects_files_min_and_replicas(world):
     replica.
     """
     disk, files, needs, policy = world
-    made = decide(files, reserve_index=disk.first_needed(), policy=policy, needs=needs, now=1000.0)
+    made = decide_automatic_purge(
+        files, reserve_index=disk.oldest_index_that_fits(), policy=policy, needs=needs, now=1000.0
+    )
     at = files.index(made.first)
     if made.reason == "age":
-        assert policy.keep_seconds is not None
+        assert policy.file_age_seconds_max is not None
         assert len(files) - at >= max(policy.files_min, 1)
-        assert all(row.last_received < 1000.0 - policy.keep_seconds for row in files[:at])
+        assert all(row.last_received < 1000.0 - policy.file_age_seconds_max for row in files[:at])
         for need in needs:
-            if need.seen_seconds_ago <= policy.replica_seconds:
+            if need.seen_seconds_ago <= policy.absent_replica_wait_seconds:
                 assert need.index >= made.first.first_index
 
 
@@ -141,9 +152,11 @@ def test_age_respects_files_min_and_replicas(world):
 def test_replicas_that_are_cut_off_are_named(world):
     """The decision names exactly the replicas that need a purged file."""
     disk, files, needs, policy = world
-    made = decide(files, reserve_index=disk.first_needed(), policy=policy, needs=needs, now=1000.0)
+    made = decide_automatic_purge(
+        files, reserve_index=disk.oldest_index_that_fits(), policy=policy, needs=needs, now=1000.0
+    )
     lost = [need.replica for need in needs if need.index < made.first.first_index]
-    assert list(made.cut_off) == lost
+    assert list(made.replicas_losing_files) == lost
 
 
 @given(worlds(), st.integers(0, 300))
@@ -152,16 +165,18 @@ def test_the_distance_to_the_cut_says_when_it_comes(world, more):
     disk, files, _, _ = world
     index = files[0].first_index
     left = disk.bytes_until_purge(index)
-    if not left or index >= disk.starts[-1]:
+    if not left or index >= disk.segment_first_indexes[-1]:
         return
-    grown = Usage(
-        starts=disk.starts,
+    grown = NodeDiskUsage(
+        segment_first_indexes=disk.segment_first_indexes,
         sizes=[*disk.sizes[:-1], disk.sizes[-1] + more],
         segment_bytes=disk.segment_bytes,
         reserve_bytes=disk.reserve_bytes,
         index_bytes=disk.index_bytes,
     )
-    made = decide(files, reserve_index=grown.first_needed(), policy=Policy())
+    made = decide_automatic_purge(
+        files, reserve_index=grown.oldest_index_that_fits(), policy=RetentionPolicy()
+    )
     if more <= left:
         assert made.first == files[0]
     elif len(files) > 1:
@@ -171,16 +186,20 @@ def test_the_distance_to_the_cut_says_when_it_comes(world, more):
 def test_nothing_is_purged_while_there_is_space():
     """Everything fits, and no age is set."""
     files = rows(1, 11, 21)
-    made = decide(files, reserve_index=usage(90, 90, 50).first_needed(), policy=Policy())
-    assert (made.first, made.reason, made.is_too_large) == (files[0], "", False)
+    made = decide_automatic_purge(
+        files, reserve_index=usage(90, 90, 50).oldest_index_that_fits(), policy=RetentionPolicy()
+    )
+    assert (made.first, made.reason, made.is_current_file_too_large) == (files[0], "", False)
 
 
 def test_binlog_spanning_log_segments_is_purged_as_a_whole():
     """The second file begins in a segment that has to go, so it goes, too."""
     disk = usage(400, 400, 400, 50, reserve=1100)
     files = rows(1, 8, 33)
-    assert disk.first_needed() == 21
-    made = decide(files, reserve_index=disk.first_needed(), policy=Policy())
+    assert disk.oldest_index_that_fits() == 21
+    made = decide_automatic_purge(
+        files, reserve_index=disk.oldest_index_that_fits(), policy=RetentionPolicy()
+    )
     assert (made.first, made.reason) == (files[2], "reserve")
 
 
@@ -189,28 +208,35 @@ def test_disk_reserve_overrides_replica_needs_and_the_minimum_file_count():
     disk = usage(400, 400, 50, reserve=900)
     files = rows(1, 11, 21)
     need = ReplicaRetentionNeed(replica="r1", index=1, seen_seconds_ago=0)
-    made = decide(
-        files, reserve_index=disk.first_needed(), policy=Policy(files_min=9), needs=[need]
+    made = decide_automatic_purge(
+        files,
+        reserve_index=disk.oldest_index_that_fits(),
+        policy=RetentionPolicy(files_min=9),
+        needs=[need],
     )
-    assert (made.first, made.cut_off) == (files[1], ("r1",))
+    assert (made.first, made.replicas_losing_files) == (files[1], ("r1",))
 
 
 def test_open_binlog_is_kept_and_flagged_when_it_alone_exceeds_the_reserve():
     """The decision says so: the receiver has to stop, or to exceed the reserve."""
     disk = usage(400, 400, 400, 50, reserve=500)
     files = rows(1, 5)
-    made = decide(files, reserve_index=disk.first_needed(), policy=NOBODY_KEEPS, now=1e9)
-    assert (made.first, made.is_too_large) == (files[1], True)
+    made = decide_automatic_purge(
+        files, reserve_index=disk.oldest_index_that_fits(), policy=NOBODY_KEEPS, now=1e9
+    )
+    assert (made.first, made.is_current_file_too_large) == (files[1], True)
 
 
 def test_purging_by_age_waits_for_a_replica_only_for_a_limited_time():
     """A replica seen an hour ago is waited for, one seen a day ago is not."""
     files = rows(1, 11, 21, 31)
-    policy = Policy(keep_seconds=10, replica_seconds=3600)
+    policy = RetentionPolicy(file_age_seconds_max=10, absent_replica_wait_seconds=3600)
 
     def first(seen_seconds_ago):
         need = ReplicaRetentionNeed(replica="r", index=11, seen_seconds_ago=seen_seconds_ago)
-        return decide(files, reserve_index=1, policy=policy, needs=[need], now=1000.0).first
+        return decide_automatic_purge(
+            files, reserve_index=1, policy=policy, needs=[need], now=1000.0
+        ).first
 
     assert first(3599) == files[1]
     assert first(3601) == files[3]
@@ -220,9 +246,9 @@ def test_a_replica_that_needs_purged_files_does_not_block_purging():
     """It was cut off earlier."""
     files = rows(11, 21)
     need = ReplicaRetentionNeed(replica="r", index=5, seen_seconds_ago=0)
-    policy = Policy(keep_seconds=1)
-    made = decide(files, reserve_index=1, policy=policy, needs=[need], now=1000.0)
-    assert (made.first, made.cut_off) == (files[1], ())
+    policy = RetentionPolicy(file_age_seconds_max=1)
+    made = decide_automatic_purge(files, reserve_index=1, policy=policy, needs=[need], now=1000.0)
+    assert (made.first, made.replicas_losing_files) == (files[1], ())
 
 
 def test_a_manual_purge_stops_before_files_that_are_being_read():
@@ -232,7 +258,7 @@ def test_a_manual_purge_stops_before_files_that_are_being_read():
     away = ReplicaRetentionNeed(replica="s", index=1, seen_seconds_ago=60)
     assert purge_to(files, files[3], [reading, away], 5).first == files[1]
     made = purge_to(files, files[3], [away], 5)
-    assert (made.first, made.reason, made.cut_off) == (files[3], "by hand", ("s",))
+    assert (made.first, made.reason, made.replicas_losing_files) == (files[3], "by hand", ("s",))
     assert purge_to(files, files[0], [], 5).reason == ""
 
 

@@ -6,7 +6,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.contents import RelayContents
+from kingbus.state.contents import RelayStateData
 from kingbus.state.rising_names import MonotonicFileNames
 from kingbus.state.used_names import UsedBinlogNames
 
@@ -17,7 +17,10 @@ def rising_names(used: Mapping[str, int]) -> MonotonicFileNames:
 
 def names_of(used: Mapping[str, int]) -> list[str]:
     names = rising_names(used)
-    return [names.of(FileRow(ordinal=at, served_name=name)) for at, name in enumerate(used, 1)]
+    return [
+        names.get_renumbered_name(FileRow(ordinal=at, served_name=name))
+        for at, name in enumerate(used, 1)
+    ]
 
 
 def test_monotonic_binlog_names_keep_the_first_base_name_and_encode_the_source_epoch() -> None:
@@ -34,7 +37,7 @@ def test_rising_name_lookup_returns_no_ordinal_for_unknown_or_malformed_names() 
 def test_binlog_name_that_the_first_source_could_also_have_used_is_flagged_ambiguous() -> None:
     used = {"a.000002": 1, "a.000001": 2, "e2-a.000002": 2, "a.000003": 2, "b.000009": 3}
     files = [FileRow(ordinal=at, served_name=name) for at, name in enumerate(used, 1)]
-    ambiguous = filter(rising_names(used).is_ambiguous, files)
+    ambiguous = filter(rising_names(used).is_served_name_ambiguous, files)
     assert [file.served_name for file in ambiguous] == ["a.000003"]
 
 
@@ -51,22 +54,22 @@ _NUMBERS = st.integers(1, 9) | st.integers(1, 900_000) | st.integers(1_000_000, 
 @seed(57)
 @given(st.lists(st.tuples(st.sampled_from(["a", "z.b"]), _NUMBERS, st.integers(0, 4)), max_size=8))
 def test_names_rise_and_are_known_in_advance(sources: list[tuple[str, int, int]]) -> None:
-    state, seen = RelayContents(), list[str]()
-    names = state.rising_names
+    state, seen = RelayStateData(), list[str]()
+    names = state.monotonic_file_names
     for epoch, (stem, first, count) in enumerate(sources, 1):
         files = [f"{stem}.{first + each:06}" for each in range(count)]
-        promised = [names.at_source(epoch, name) for name in files]
+        promised = [names.renumber_source_file_name(epoch, name) for name in files]
         row = None
         for name, rising in zip(files, promised, strict=True):
-            served = state.free_name(epoch, name, after=len(seen))
-            assert row is None or names.after(row, served) == rising
+            served = state.choose_unique_file_name(epoch, name, after=len(seen))
+            assert row is None or names.get_next_renumbered_name(row, served) == rising
             state.names_used.add(served, epoch)
             seen.append(rising)
             row = FileRow(ordinal=len(seen), epoch=epoch, served_name=served)
-            assert names.of(row) == rising
+            assert names.get_renumbered_name(row) == rising
             assert names.served_name(rising) == served
             assert names.ordinal(rising) == (0 if rising == served else row.ordinal)
-        assert [names.at_source(epoch, name) for name in files] == promised
+        assert [names.renumber_source_file_name(epoch, name) for name in files] == promised
     numbers = [int(name.rpartition(".")[2]) for name in seen]
     assert seen == sorted(seen) == names_of(state.names_used)
     assert numbers == sorted(set(numbers))

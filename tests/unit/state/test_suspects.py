@@ -7,19 +7,23 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.state import suspects
-from kingbus.state.choice import REASON_FAILOVER, record_restored_server, replaced
-from kingbus.state.command import SUSPECT_SERVERS_VERSION, min_version_for_source_choice
+from kingbus.state.choice import (
+    REASON_FAILOVER,
+    build_record_for_new_source,
+    record_restored_server,
+)
+from kingbus.state.command import MIN_VERSION_FOR_SUSPECT_SERVERS, min_version_for_source_choice
 from kingbus.state.instances import (
-    Instance,
+    DatabaseInstance,
     edit,
-    instances_of,
+    list_instances,
     mark_wiped_servers_suspect,
     remove,
     stays_closed,
 )
 from kingbus.state.suspects import (
     ServerObservation,
-    Verification,
+    TableComparisonResult,
     find_server_record,
     get_suspect_reason,
     note_sighting,
@@ -35,7 +39,7 @@ MISTAKE = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:7")
 def choice():
     found = SourceChoice(address="a:1", server_uuid="a", is_guarded=True)
     for name in "bc":
-        edit(found, Instance(address=f"{name}:1"), {"identity": name, "may_promote": True})
+        edit(found, DatabaseInstance(address=f"{name}:1"), {"identity": name, "may_promote": True})
     return found
 
 
@@ -43,7 +47,7 @@ def verify(choice, identity="b", **fields):
     number = find_server_record(choice, identity).suspect_number
     given = {"against": "a", "suspect_number": number, "difference": "", "is_complete": True}
     return suspects.record_verification_result(
-        choice, Verification(identity=identity, **given | fields), 5
+        choice, TableComparisonResult(identity=identity, **given | fields), 5
     )
 
 
@@ -96,14 +100,14 @@ def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice)
 
 def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choice):
     verify(choice)
-    suspects.mark(choice, "b", "it has crashed")
+    suspects.mark_server_suspect(choice, "b", "it has crashed")
     verify(choice, difference="shop.orders differs")
     record = find_server_record(choice, "b")
     assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
 
 
 def test_data_mismatch_against_a_non_promotable_server_does_not_mark_a_replica_suspect(choice):
-    edit(choice, instances_of(choice, None)[1], {"may_promote": False})
+    edit(choice, list_instances(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
     assert not get_suspect_reason(choice, "b")
 
@@ -112,12 +116,16 @@ def test_suspect_flag_persists_across_restart_address_change_and_failover_until_
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
     remove(choice, "b:1")
-    choice = replaced(choice, GtidSet(), address="c:1", server_uuid="c", reason=REASON_FAILOVER)
-    edit(choice, Instance(address="moved:1"), {"identity": "b", "role": "replica"})
-    assert FILTER in {each.address: each for each in instances_of(choice, None)}["moved:1"].suspect
-    assert min_version_for_source_choice(choice) == SUSPECT_SERVERS_VERSION
+    choice = build_record_for_new_source(
+        choice, GtidSet(), address="c:1", server_uuid="c", reason=REASON_FAILOVER
+    )
+    edit(choice, DatabaseInstance(address="moved:1"), {"identity": "b", "role": "replica"})
+    assert (
+        FILTER in {each.address: each for each in list_instances(choice, None)}["moved:1"].suspect
+    )
+    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_SUSPECT_SERVERS
     for role in ("seeding", "replica"):
-        edit(choice, instances_of(choice, None)[1], {"role": role})
+        edit(choice, list_instances(choice, None)[1], {"role": role})
     assert not get_suspect_reason(choice, "b")
 
 
@@ -127,19 +135,21 @@ def test_replication_filter_on_the_source_does_not_mark_the_source_suspect(choic
 
 
 def test_re_adding_a_server_that_lost_its_data_does_not_clear_its_suspect_flag(choice):
-    edit(choice, instances_of(choice, None)[0], {"is_wiped": True})
+    edit(choice, list_instances(choice, None)[0], {"is_wiped": True})
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON, (
         "as version 0.4.0 has stored it"
     )
     mark_wiped_servers_suspect(choice)
-    edit(choice, instances_of(choice, None)[0], {"role": "replica"})
+    edit(choice, list_instances(choice, None)[0], {"role": "replica"})
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON
 
 
 def test_failover_to_a_recovered_server_moves_the_suspect_flag_to_the_other_servers(choice):
     before = record_restored_server(choice, "b", MISTAKE)
     assert get_suspect_reason(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
-    after = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
+    after = build_record_for_new_source(
+        before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER
+    )
     after.left_out = MISTAKE.encode()
     suspects.mark_servers_with_extra_rows(before, after)
     assert [bool(get_suspect_reason(after, each)) for each in "bc"] == [False, True]
@@ -147,7 +157,7 @@ def test_failover_to_a_recovered_server_moves_the_suspect_flag_to_the_other_serv
 
 def test_successful_data_verification_clears_the_suspect_flag_and_records_the_time(choice):
     choice.filtered.add(server_uuid="b", user="cdc")
-    suspects.mark(choice, "b", "it has crashed")
+    suspects.mark_server_suspect(choice, "b", "it has crashed")
     assert "no longer suspect" in verify(choice)
     assert (get_suspect_reason(choice, "b"), find_server_record(choice, "b").verified_at) == ("", 5)
 
@@ -160,7 +170,7 @@ def test_inconclusive_data_comparison_does_not_clear_the_suspect_mark(choice, ob
         note_sighting(choice, REPLICA)
         number += obstacle != "marked"
     if obstacle == "suspect reference":
-        suspects.mark(choice, "a", "it has crashed")
+        suspects.mark_server_suspect(choice, "a", "it has crashed")
     verify(choice, suspect_number=number, is_complete=obstacle != "some tables")
     assert FILTER in get_suspect_reason(choice, "b")
     assert not find_server_record(choice, "b").verified_at
@@ -178,14 +188,14 @@ def test_crashed_non_durable_source_stays_read_only_until_it_is_seen_in_use_agai
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))
     assert stays_closed(choice)
-    edit(choice, instances_of(choice, None)[-1], {"started": 200})
+    edit(choice, list_instances(choice, None)[-1], {"started": 200})
     assert not stays_closed(choice)
 
 
 def test_full_suspect_table_raises_instead_of_evicting_a_suspect_server(choice):
     note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
-    for number in range(suspects.SERVER_RECORDS_MAX):
-        suspects.mark(choice, f"server-{number}", "it has crashed")
+    for number in range(suspects.SERVER_HISTORY_RECORDS_MAX):
+        suspects.mark_server_suspect(choice, f"server-{number}", "it has crashed")
     with pytest.raises(suspects.TooManySuspectsError):
-        suspects.mark(choice, "b", "it has crashed")
+        suspects.mark_server_suspect(choice, "b", "it has crashed")
     assert all(each.suspect for each in choice.servers)

@@ -8,9 +8,13 @@ from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.command import FILE_NAME_RANGES_VERSION, get_command_channel, version_needed
+from kingbus.state.command import (
+    MIN_VERSION_FOR_FILE_NAME_RANGES,
+    get_command_channel,
+    version_needed,
+)
 from kingbus.state.relay_state import RelayState
-from kingbus.state.used_names import EpochFiles, UsedBinlogNames
+from kingbus.state.used_names import SourceFileCreationTimes, UsedBinlogNames
 from tests.support.relay_logs import Cutter, batch_command, packets_of, session_command
 from tests.support.state.applied_commands import file_a
 
@@ -49,7 +53,7 @@ def test_runs_answer_like_a_list_of_all_names(
 
 def test_purged_binlogs_of_the_current_epoch_are_looked_up_by_their_source_file_names() -> None:
     used = UsedBinlogNames([("b.1", 1), ("b.2", 1), ("e2-b.2", 2), ("b.3", 2), ("b.4", 2)])
-    files = EpochFiles(used, 2, {"b.4": 77})
+    files = SourceFileCreationTimes(used, 2, {"b.4": 77})
     used.add("b.5", 2)
     assert files == {"b.2": 0, "b.3": 0, "b.4": 77}
     assert [files.get(name) for name in ("b.1", "e2-b.2", "b.5")] == [None] * 3
@@ -70,7 +74,7 @@ class AgingRelay:
     def apply(self, command: Command) -> None:
         index = self.state.index + 1
         changes = self.state.apply(index, command, packet_bytes=self._packet_bytes)
-        assert changes.accepted, changes.reason
+        assert changes.is_accepted, changes.reason
         self.since_first_file.append((index, command))
         if changes.start is not None:
             self.starts[changes.start[0]] = changes.start[1]
@@ -85,7 +89,9 @@ class AgingRelay:
         if only_names:
             for number in numbers:
                 name = f"mysql-bin.{number:06}"
-                served = state.free_name(state.epoch, name, after=state.names_used.count)
+                served = state.choose_unique_file_name(
+                    state.epoch, name, after=state.names_used.count
+                )
                 state.names_used.add(served, state.epoch)
                 self.served.add(served)
             self.since_first_file.clear()
@@ -110,7 +116,7 @@ class AgingRelay:
         self.since_first_file = [each for each in entries if each[0] >= first.first_index]
 
     def snapshot(self) -> StateRecord:
-        return self.state.at_start(self.starts[self.state.first_file])
+        return self.state.rebuild_state_at_oldest_file(self.starts[self.state.first_file])
 
     def check_other_members(self) -> None:
         """Check that a restarted member, and a new one that began at the snapshot, agree."""
@@ -141,7 +147,10 @@ def test_the_size_of_the_state_does_not_depend_on_the_number_of_files(
     assert relay.snapshot().ByteSize() < limit
     relay.check_other_members()
     newest = relay.state.files[-1]
-    assert relay.state.find_file_by_name(relay.state.rising_names.of(newest)) is newest
+    assert (
+        relay.state.find_file_by_name(relay.state.monotonic_file_names.get_renumbered_name(newest))
+        is newest
+    )
 
 
 def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is_applied() -> None:
@@ -151,16 +160,16 @@ def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is
     relay.fail_over(0, range(1151, 1201))
     listed = relay.state.to_record()
     assert relay.state.should_compact_file_names
-    assert listed.version < FILE_NAME_RANGES_VERSION and not listed.name_runs
+    assert listed.version < MIN_VERSION_FOR_FILE_NAME_RANGES and not listed.name_runs
     assert list(listed.names_used) == [f"mysql-bin.{number:06}" for number in range(1, 1201)]
     assert list(listed.name_epochs) == [1] * 1150 + [2] * 50
-    assert relay.snapshot().version < FILE_NAME_RANGES_VERSION
+    assert relay.snapshot().version < MIN_VERSION_FOR_FILE_NAME_RANGES
     relay.check_other_members()
 
     relay.apply(PACK)
     assert not relay.state.should_compact_file_names
     for record in (relay.state.to_record(), relay.snapshot()):
-        assert record.version == FILE_NAME_RANGES_VERSION
+        assert record.version == MIN_VERSION_FOR_FILE_NAME_RANGES
         assert len(record.name_runs) == 2 and not record.names_used
     relay.check_other_members()
     relay.fail_over(1, range(1170, 1230))
@@ -170,7 +179,10 @@ def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is
 
 def test_pack_names_command_applies_only_to_its_own_channel() -> None:
     command, state = Command(pack_names=PackNames(channel=2)), RelayState(channel=2)
-    assert (get_command_channel(command), version_needed(command)) == (2, FILE_NAME_RANGES_VERSION)
-    assert not state.apply(1, PACK).accepted
+    assert (get_command_channel(command), version_needed(command)) == (
+        2,
+        MIN_VERSION_FOR_FILE_NAME_RANGES,
+    )
+    assert not state.apply(1, PACK).is_accepted
     assert state.apply(2, command).checkpoint
     assert RelayState.from_record(state.to_record()).packs_names

@@ -2,19 +2,19 @@
 
 import pytest
 
-from kingbus.statements.alterations import Alteration, alteration_of
+from kingbus.statements.alterations import DdlTableEffects, analyze_ddl_effects
 from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.statement import read_statement
 
 REAL_AS_FLOAT, EMPTY_STRING_IS_NULL = 1, 1 << 32
 
 
-def read(text: str, sql_mode: int = 0) -> Alteration:
-    return alteration_of(read_statement(text, "shop", sql_mode=sql_mode))
+def read(text: str, sql_mode: int = 0) -> DdlTableEffects:
+    return analyze_ddl_effects(read_statement(text, "shop", sql_mode=sql_mode))
 
 
 def added(definition: str, sql_mode: int = 0) -> ColumnSpec:
-    spec = read(f"ALTER TABLE t ADD x {definition}", sql_mode).columns[0].spec
+    spec = read(f"ALTER TABLE t ADD x {definition}", sql_mode).columns[0].new_definition
     assert spec
     return spec
 
@@ -62,13 +62,13 @@ def test_constant_column_defaults_are_parsed(definition: str, default: str) -> N
 )
 def test_a_non_constant_column_default_is_unknown(definition: str) -> None:
     spec = added(definition)
-    assert (spec.default, spec.is_stamped) == (None, False)
+    assert (spec.default, spec.defaults_to_current_timestamp) == (None, False)
 
 
 @pytest.mark.parametrize("default", ["NOW(3)", "(now( 3 ))", "CURRENT_TIMESTAMP ON UPDATE NOW()"])
 def test_a_current_timestamp_default_is_marked_as_the_statement_time(default: str) -> None:
     spec = added(f"DATETIME(3) DEFAULT {default} FIRST")
-    assert (spec.default, spec.is_stamped, spec.after) == (None, True, "")
+    assert (spec.default, spec.defaults_to_current_timestamp, spec.after_column) == (None, True, "")
 
 
 def test_sql_mode_affects_the_parsed_column_type_and_default() -> None:
@@ -78,15 +78,18 @@ def test_sql_mode_affects_the_parsed_column_type_and_default() -> None:
 
 
 def test_table_options_and_partitioning_after_the_columns_are_parsed() -> None:
-    assert not read("ALTER TABLE t ADD x INT PARTITION BY KEY (id)").changes_key
+    assert not read("ALTER TABLE t ADD x INT PARTITION BY KEY (id)").changes_primary_key
     assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").charset == "latin1"
 
 
 def test_alter_table_parser_lists_columns_whose_default_is_set_or_dropped() -> None:
     clauses = "ALTER A SET DEFAULT 1, ALTER COLUMN b DROP DEFAULT, ALTER c SET INVISIBLE"
-    assert read(f"ALTER TABLE t {clauses}, ALTER INDEX d VISIBLE").defaults == {"a", "b"}
+    assert read(f"ALTER TABLE t {clauses}, ALTER INDEX d VISIBLE").columns_with_changed_default == {
+        "a",
+        "b",
+    }
 
 
 def test_column_length_with_thousands_of_digits_is_unparsable_unless_zero_padded() -> None:
-    assert read(f"ALTER TABLE t ADD x CHAR({'9' * 5000})").doubt
+    assert read(f"ALTER TABLE t ADD x CHAR({'9' * 5000})").row_change_reason
     assert added(f"CHAR({'0' * 5000}7)").sizes == [7]

@@ -13,16 +13,21 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
-from kingbus.filtering.statements import Action, judge
+from kingbus.filtering.statements import FilterAction, decide_on_statement
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.log.later_ddl import DdlStatementReader
-from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake, TableChanges
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
+from kingbus.procedures.mistakes.log.mistakes import TableChanges, UnwantedTransactions
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.recovery.dependence import DependencyTracer
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.descriptions import TableMapCache, TransactionSummary
-from kingbus.statements.reader import ANSI_QUOTES, MSSQL, NO_BACKSLASH_ESCAPES, UTF8
+from kingbus.statements.reader import (
+    ANSI_QUOTES,
+    MSSQL_SQL_MODE,
+    NO_BACKSLASH_ESCAPES,
+    UTF8MB4_COLLATION_ID,
+)
 from kingbus.statements.statement import Table
 from tests.support.spelling import KEYWORDS, SPELLINGS
 
@@ -78,12 +83,14 @@ MODES = (
     Mode(0, "`{}`", r"'a\', DROP b'"),
     Mode(ANSI_QUOTES, '"{}"', "'a\"'"),
     Mode(NO_BACKSLASH_ESCAPES, "{}", r"'c:\'"),
-    Mode(MSSQL | ANSI_QUOTES, "[{}]", "'['"),
+    Mode(MSSQL_SQL_MODE | ANSI_QUOTES, "[{}]", "'['"),
 )
 
 
 def query(text: str, sql_mode: int = 0) -> bytes:
-    status = pack("<BQBHHH", 1, sql_mode, 4, UTF8, UTF8, UTF8)
+    status = pack(
+        "<BQBHHH", 1, sql_mode, 4, UTF8MB4_COLLATION_ID, UTF8MB4_COLLATION_ID, UTF8MB4_COLLATION_ID
+    )
     body = pack("<IIBHH", 1, 0, 4, 0, len(status)) + status + b"shop\0" + text.encode()
     size = 19 + len(body)
     head = EventHeader(
@@ -94,36 +101,40 @@ def query(text: str, sql_mode: int = 0) -> bytes:
 
 def search_finds(table: Table, event: bytes) -> bool:
     description = TransactionSummary(TableMapCache(), SearchCriteria(tables=(table,)))
-    description.take(event)
+    description.add_event(event)
     return description.matches
 
 
 def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
     patterns = TablePatterns.parse(str(table))
-    ruling = judge(
-        text.encode(), database="shop", patterns=patterns, sql_mode=sql_mode, charset=UTF8
+    ruling = decide_on_statement(
+        text.encode(),
+        database="shop",
+        patterns=patterns,
+        sql_mode=sql_mode,
+        charset=UTF8MB4_COLLATION_ID,
     )
-    return ruling.action is not Action.DROP
+    return ruling.action is not FilterAction.DROP
 
 
 def recovery_warns(table: Table, event: bytes) -> bool:
     tracer = DependencyTracer()
     tracer.begin(left_out="0-1-1")
-    tracer.take(query(f"DROP TABLE `{table.name}`"))
+    tracer.trace_event(query(f"DROP TABLE `{table.name}`"))
     later = tracer.begin()
-    tracer.take(event)
+    tracer.trace_event(event)
     return bool(later.dependence)
 
 
 def undo_heeds(table: Table, event: bytes) -> bool:
-    mistake, ddl = Mistake(io.BytesIO()), DdlStatementReader([{"gtid": "0-1-2"}])
+    mistake, ddl = UnwantedTransactions(io.BytesIO()), DdlStatementReader([{"gtid": "0-1-2"}])
     mistake.uses[table] = TableChanges(turn=1)
-    later = LaterLog(mistake, ())
+    later = LaterChangeCollector(mistake, ())
     later.cutter.has_checksums = False
-    later.cutter.take(event)
-    ddl.begin("0-1-2", has_checksums=False)
-    ddl.take(event)
-    course = DdlTimeline(ddl.logged).course(table, 0)
+    later.cutter.feed(event)
+    ddl.begin_transaction("0-1-2", has_checksums=False)
+    ddl.feed(event)
+    course = DdlTimeline(ddl.logged).schema_history(table, 0)
     return table in later.unread or bool(course.steps)
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kingbus.statements.parser import Effect
+from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, TOKENS_MAX
-from kingbus.statements.statement import Table, read_among, read_statement
+from kingbus.statements.statement import Table, read_statement, select_tables_read_by_statement
 
 T = Table("shop", "t")
 COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
@@ -36,34 +36,34 @@ def test_alter_table_clauses_are_classified_by_whether_they_may_alter_the_table(
 @pytest.mark.parametrize(
     ("text", "effect"),
     [
-        ("UPDATE user SET mail = ''", Effect.WRITES),
-        ("insert role values (1)", Effect.WRITES),
-        ("TRUNCATE user", Effect.EMPTIES),
-        ("# why\nTRUNCATE t", Effect.EMPTIES),
-        ("SET STATEMENT a=1 FOR TRUNCATE t", Effect.EMPTIES),
-        ("DROP TABLE user", Effect.ALTERS),
-        ("/* create */ ALTER TABLE t FORCE", Effect.ALTERS),
-        ("ALTER IGNORE TABLE t ADD UNIQUE (a)", Effect.ALTERS),
-        ("CREATE OR REPLACE TABLE t (a INT)", Effect.ALTERS),
-        ("CREATE /* */ OR # \n REPLACE SCHEMA shop", Effect.ALTERS),
-        ("CREATE OR REPLACE SEQUENCE t", Effect.ALTERS),
-        ("CREATE INDEX i ON t (a)", Effect.DEFINES),
-        ("/*!50003 DROP TRIGGER g */", Effect.DEFINES),
-        ("DROP /*!40005 TEMPORARY */ TABLE t", Effect.DEFINES),
-        ("CREATE PROCEDURE p() BEGIN DROP TABLE t; DO 1; END", Effect.DEFINES),
-        ("analyze table t", Effect.ADMINISTERS),
-        ("ALTER USER a IDENTIFIED BY 'b'", Effect.ADMINISTERS),
-        ("SET PASSWORD FOR a = 'b'", Effect.ADMINISTERS),
-        ("GRANT SELECT ON t TO a", Effect.ADMINISTERS),
-        ("ROLLBACK TO a", Effect.NONE),
-        ("SELECT `shop`.`f`()", Effect.CALLS),
-        ("ALTER TABLE t ADD KEY (a) /*M! , DROP b */", Effect.ALTERS),
-        ("DROP TABLE", Effect.UNREADABLE),
-        ("UPDATE [t] SET a = 1", Effect.UNREADABLE),
-        ("ALTER TABLE u COMMENT 'cut off", Effect.UNREADABLE),
+        ("UPDATE user SET mail = ''", StatementEffect.WRITES),
+        ("insert role values (1)", StatementEffect.WRITES),
+        ("TRUNCATE user", StatementEffect.EMPTIES),
+        ("# why\nTRUNCATE t", StatementEffect.EMPTIES),
+        ("SET STATEMENT a=1 FOR TRUNCATE t", StatementEffect.EMPTIES),
+        ("DROP TABLE user", StatementEffect.ALTERS),
+        ("/* create */ ALTER TABLE t FORCE", StatementEffect.ALTERS),
+        ("ALTER IGNORE TABLE t ADD UNIQUE (a)", StatementEffect.ALTERS),
+        ("CREATE OR REPLACE TABLE t (a INT)", StatementEffect.ALTERS),
+        ("CREATE /* */ OR # \n REPLACE SCHEMA shop", StatementEffect.ALTERS),
+        ("CREATE OR REPLACE SEQUENCE t", StatementEffect.ALTERS),
+        ("CREATE INDEX i ON t (a)", StatementEffect.DEFINES),
+        ("/*!50003 DROP TRIGGER g */", StatementEffect.DEFINES),
+        ("DROP /*!40005 TEMPORARY */ TABLE t", StatementEffect.DEFINES),
+        ("CREATE PROCEDURE p() BEGIN DROP TABLE t; DO 1; END", StatementEffect.DEFINES),
+        ("analyze table t", StatementEffect.ADMINISTERS),
+        ("ALTER USER a IDENTIFIED BY 'b'", StatementEffect.ADMINISTERS),
+        ("SET PASSWORD FOR a = 'b'", StatementEffect.ADMINISTERS),
+        ("GRANT SELECT ON t TO a", StatementEffect.ADMINISTERS),
+        ("ROLLBACK TO a", StatementEffect.NONE),
+        ("SELECT `shop`.`f`()", StatementEffect.CALLS),
+        ("ALTER TABLE t ADD KEY (a) /*M! , DROP b */", StatementEffect.ALTERS),
+        ("DROP TABLE", StatementEffect.UNREADABLE),
+        ("UPDATE [t] SET a = 1", StatementEffect.UNREADABLE),
+        ("ALTER TABLE u COMMENT 'cut off", StatementEffect.UNREADABLE),
     ],
 )
-def test_each_statement_is_classified_by_its_effect(text: str, effect: Effect) -> None:
+def test_each_statement_is_classified_by_its_effect(text: str, effect: StatementEffect) -> None:
     assert read_statement(text, "shop").effect is effect
 
 
@@ -75,7 +75,7 @@ def test_unparsable_statement_is_assumed_to_alter_any_table() -> None:
 
 def test_a_huge_truncated_insert_is_classified_by_its_beginning() -> None:
     found = read_statement("INSERT INTO t VALUES " + "(1)," * TOKENS_MAX + "('cut", "shop")
-    assert (found.effect, found.tables) == (Effect.WRITES, (T,))
+    assert (found.effect, found.tables) == (StatementEffect.WRITES, (T,))
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,7 @@ def test_no_backslash_escapes_mode_changes_where_a_string_literal_ends() -> None
     ],
 )
 def test_the_tables_that_a_statement_reads_are_found(text: str, names: str) -> None:
-    assert read_among({"a", "b", "c"}, text) == set(names.split())
+    assert select_tables_read_by_statement({"a", "b", "c"}, text) == set(names.split())
 
 
 def test_set_statement_sql_mode_is_parsed_under_every_possible_mode() -> None:

@@ -13,7 +13,7 @@ SWAP = "RENAME TABLE t TO _t_del, _t_gho TO t"
 def history_of(script: str) -> TableHistory:
     history = TableHistory()
     for text in script.split("; "):
-        history.add(read_statement(text, "shop"))
+        history.add_ddl_statement(read_statement(text, "shop"))
     return history
 
 
@@ -29,9 +29,9 @@ def history_of(script: str) -> TableHistory:
 )
 def test_a_tables_name_is_tracked_through_renames(script: str, name: str) -> None:
     history = history_of(script)
-    course = history.follow(T, 0)
-    assert (str(course.table), course.doubts) == (name, ())
-    assert history.name_at(Table(*name.split(".")), history.now, 0) == T
+    course = history.get_schema_history(T, 0)
+    assert (str(course.table), course.row_change_reasons) == (name, ())
+    assert history.get_table_name_at(Table(*name.split(".")), history.now, 0) == T
 
 
 @pytest.mark.parametrize(
@@ -49,10 +49,14 @@ def test_a_tables_name_is_tracked_through_renames(script: str, name: str) -> Non
 def test_table_history_continues_across_a_rename_swap_with_a_shadow_table(script: str) -> None:
     history = history_of(script)
     for since in (0, 2):
-        course = history.follow(T, since)
-        assert (course.table, course.doubts, course.columns(["a"])) == (T, (), ["a", "x"])
-    assert history.name_at(T, history.now, 0) == T
-    assert history.names(T) == {T}
+        course = history.get_schema_history(T, since)
+        assert (course.table, course.row_change_reasons, course.final_column_names(["a"])) == (
+            T,
+            (),
+            ["a", "x"],
+        )
+    assert history.get_table_name_at(T, history.now, 0) == T
+    assert history.get_all_table_names(T) == {T}
 
 
 @pytest.mark.parametrize(
@@ -85,7 +89,7 @@ def test_table_history_continues_across_a_rename_swap_with_a_shadow_table(script
     ],
 )
 def test_ambiguous_ddl_marks_the_tables_history_as_uncertain(script: str) -> None:
-    assert history_of(script).follow(T, 0).doubts
+    assert history_of(script).get_schema_history(T, 0).row_change_reasons
 
 
 @pytest.mark.parametrize(
@@ -100,11 +104,14 @@ def test_ambiguous_ddl_marks_the_tables_history_as_uncertain(script: str) -> Non
     ],
 )
 def test_columns_are_tracked_through_alter_table(clauses: str, names: str) -> None:
-    course = history_of(f"ALTER TABLE t {clauses}").follow(T, 0)
-    assert (course.columns(["a", "b", "c"]), course.doubts) == (names.split(), ())
+    course = history_of(f"ALTER TABLE t {clauses}").get_schema_history(T, 0)
+    assert (course.final_column_names(["a", "b", "c"]), course.row_change_reasons) == (
+        names.split(),
+        (),
+    )
 
 
 def test_create_table_if_not_exists_defines_columns_only_in_a_newly_created_schema() -> None:
     create = "CREATE TABLE IF NOT EXISTS t (a INT)"
-    assert history_of(f"CREATE DATABASE shop; {create}").follow(T, 2).former
-    assert not history_of(create).follow(T, 1).former
+    assert history_of(f"CREATE DATABASE shop; {create}").get_schema_history(T, 2).initial_columns
+    assert not history_of(create).get_schema_history(T, 1).initial_columns

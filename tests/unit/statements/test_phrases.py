@@ -64,5 +64,5 @@ async def test_search_phrases_typed_by_the_user_match_the_logged_sql_text(
 def test_the_prefilter_asks_only_for_words_that_were_typed(typed: str) -> None:
     phrase = SearchPhrase(typed)
     assert all(word in typed.lower() for word in phrase.words)
-    assert phrase.is_in(f"x{typed}x", "a")
-    phrase.is_in(" ".join(phrase.words), "a")
+    assert phrase.matches_statement(f"x{typed}x", "a")
+    phrase.matches_statement(" ".join(phrase.words), "a")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.statements.reach import ReferencedObjects, reach_of
+from kingbus.statements.reach import ReferencedObjects, find_referenced_objects
 from kingbus.statements.reader import TOKENS_MAX
 from kingbus.statements.statement import read_statement
 from tests.support.spelling import SPELLINGS
@@ -11,7 +11,7 @@ ROWS = "INSERT INTO o VALUES " + "(1,'a')," * (TOKENS_MAX // 5)
 
 
 def reach(text: str) -> ReferencedObjects:
-    return reach_of(read_statement(text, "s"))
+    return find_referenced_objects(read_statement(text, "s"))
 
 
 @pytest.mark.parametrize(
@@ -38,12 +38,12 @@ def reach(text: str) -> ReferencedObjects:
 def test_function_calls_in_a_statement_are_found_in_any_spelling(text: str, called: str) -> None:
     for spell in SPELLINGS:
         found = reach(spell(text))
-        assert (" ".join(map(str, found.functions)), found.is_unknown) == (called, False)
+        assert (" ".join(map(str, found.functions)), found.is_incomplete) == (called, False)
 
 
 def test_tables_that_a_statement_reads_are_qualified_with_their_schema() -> None:
     found = reach("INSERT o VALUES (1), (2,(SELECT a FROM x.v JOIN w))")
-    assert list(map(str, found.sources)) == ["x.v", "s.w"]
+    assert list(map(str, found.tables_read)) == ["x.v", "s.w"]
 
 
 def test_function_call_detection_is_accurate_in_very_long_inserts() -> None:
@@ -52,4 +52,4 @@ def test_function_call_detection_is_accurate_in_very_long_inserts() -> None:
 
 
 def test_an_unparsable_statement_is_assumed_to_call_functions() -> None:
-    assert reach("INSERT o VALUES ('cut off, f(").is_unknown
+    assert reach("INSERT o VALUES ('cut off, f(").is_incomplete

@@ -178,6 +178,6 @@ def test_drop_table_with_3000_names_is_parsed_completely() -> None:
 
 
 def test_tables_are_compared_without_case() -> None:
-    assert Table("Shop", "orders").meets(Table("shop", "ORDERS"))
-    assert Table("shop", "*").meets(Table("shop", "orders"))
-    assert not Table("shop", "orders").meets(Table("store", "orders"))
+    assert Table("Shop", "orders").may_be_same_table(Table("shop", "ORDERS"))
+    assert Table("shop", "*").may_be_same_table(Table("shop", "orders"))
+    assert not Table("shop", "orders").may_be_same_table(Table("store", "orders"))

@@ -14,10 +14,10 @@ from kingbus.crc import crc32
 from kingbus.raft.types import Entry, EntryType, entry_size
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import (
-    COMPRESSED,
     ENCODING_OVERHEAD_BYTES_MAX,
     PLAIN_LOG_ENCODING,
-    SEALED,
+    RECORD_FLAG_COMPRESSED,
+    RECORD_FLAG_ENCRYPTED,
     EntryEncoder,
     Keyring,
     LogEncodingSettings,
@@ -26,9 +26,9 @@ from kingbus.storage.at_rest import (
 )
 from kingbus.storage.errors import (
     CorruptRecordError,
+    DiskFullError,
+    MissingEncryptionKeyError,
     NewerFormatError,
-    NoRoomError,
-    SealedLogError,
 )
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
@@ -39,8 +39,8 @@ from tests.support.storage.logs import Logs, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
 
 NO_LIMIT = 1 << 60
-SECRET = ClusterSecret.of(bytes(range(32)))
-OTHER_KEY = LogEncryptionKey.of(ClusterSecret.of(bytes(32)))
+SECRET = ClusterSecret.from_key_bytes(bytes(range(32)))
+OTHER_KEY = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
 COMPRESSES, SEALS, BOTH = FORMS[1:]
 TEXT = b"a customer's name, an address, a number of a card; " * 20
 OPENING = {"segment_bytes": 64 << 10, "cache_bytes": 0}
@@ -165,7 +165,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
             write = LogWrite(entries=entries)
             store.write(write)
             written += 1
-        except NoRoomError:
+        except DiskFullError:
             if not store.last_index():
                 break
             refused += 1
@@ -184,7 +184,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
     [
         pair
         for pair in pairwise([*FORMS, PLAIN_LOG_ENCODING])
-        if len({(form.transforms, form.key_id) for form in pair}) == 2
+        if len({(form.compresses_or_encrypts, form.key_id) for form in pair}) == 2
     ],
 )
 def test_a_change_of_encoding_waits_for_space_for_a_new_segment(logs, before, after):
@@ -196,7 +196,7 @@ def test_a_change_of_encoding_waits_for_space_for_a_new_segment(logs, before, af
 
     store = logs.open(at_rest=after, keys=Keyring([KEY]))
     for _ in range(2):
-        with pytest.raises(NoRoomError):
+        with pytest.raises(DiskFullError):
             append(store, entry(2, b"waits"))
         assert store.is_out_of_room
     assert len(logs.segment_paths()) == 1
@@ -211,14 +211,14 @@ def test_retried_write_after_enospc_is_counted_once_in_compression_statistics(lo
     """In what the status tells of the saving."""
     store = logs.open(**OPENING, at_rest=BOTH)
     append(store, entry(1, TEXT))
-    before = store.at_rest_status()
+    before = store.get_encoding_status()
     for _ in range(3):
         logs.disk.errors["pwritev"] = errno.ENOSPC
-        with pytest.raises(NoRoomError):
+        with pytest.raises(DiskFullError):
             append(store, entry(2, TEXT))
     append(store, entry(2, TEXT))
 
-    status = store.at_rest_status()
+    status = store.get_encoding_status()
     assert status.data_bytes == 2 * before.data_bytes
     assert status.stored_bytes <= 2 * before.stored_bytes + 1
 
@@ -246,7 +246,7 @@ def test_opening_an_encrypted_log_without_its_key_names_the_missing_key_id(logs)
     append(store, entry(1, b"first"))
     store.close()
     for keys in (None, Keyring([OTHER_KEY])):
-        with pytest.raises(SealedLogError, match=KEY.key_id):
+        with pytest.raises(MissingEncryptionKeyError, match=KEY.key_id):
             LogStore.open_for_reading(logs.directory, files=logs.disk, keys=keys)
     store = LogStore.open_for_reading(logs.directory, files=logs.disk, keys=Keyring([KEY]))
     assert store.read(1, 2, NO_LIMIT)[0].data == b"first"
@@ -268,7 +268,7 @@ def test_only_entries_that_shrink_are_compressed(logs):
     data = bytes(logs.disk.names_now[path].data)
     assert noise in data
     assert small in data
-    assert [fields[6] for _, fields, _ in records(logs, path)] == [COMPRESSED, 0, 0]
+    assert [fields[6] for _, fields, _ in records(logs, path)] == [RECORD_FLAG_COMPRESSED, 0, 0]
 
 
 @pytest.mark.parametrize("form", [SEALS, BOTH])
@@ -337,7 +337,7 @@ def test_by_default_segments_keep_the_format_that_older_programs_read(logs):
     data = bytes(logs.disk.names_now[path].data)
     assert struct.unpack_from("<II", data, 8) == (1, 92)
     assert TEXT in data
-    assert store.at_rest_status().transformed_segments == 0
+    assert store.get_encoding_status().transformed_segments == 0
 
 
 def test_an_encoded_segment_has_a_version_that_older_programs_refuse(logs):
@@ -361,7 +361,7 @@ def test_at_rest_status_reports_compressed_bytes_and_encrypted_segment_counts(lo
     store.close()
     store = logs.open(**OPENING, at_rest=BOTH)
     append(store, entry(2, TEXT), Entry(1, 3, EntryType.CONF_CHANGE_V2, b"a configuration"))
-    status = store.at_rest_status()
+    status = store.get_encoding_status()
 
     assert (status.level, status.key_id, status.data_bytes) == (1, KEY.key_id, len(TEXT))
     assert 36 < status.stored_bytes < len(TEXT) // 4
@@ -384,7 +384,7 @@ def test_encrypted_log_fails_to_open_without_its_key(logs):
         ({"keys": Keyring([OTHER_KEY])}, OTHER_KEY.key_id),
         ({"at_rest": LogEncodingSettings(key=OTHER_KEY)}, OTHER_KEY.key_id),
     ):
-        with pytest.raises(SealedLogError) as caught:
+        with pytest.raises(MissingEncryptionKeyError) as caught:
             logs.open(**OPENING, **options)
         assert f"{path} is sealed with cluster key {KEY.key_id}" in str(caught.value)
         assert f"this node has {held}" in str(caught.value)
@@ -413,7 +413,7 @@ def test_one_log_can_be_encrypted_with_two_keys(logs):
 
     found = store.read(1, 4, NO_LIMIT)
     assert [each.data for each in found] == [TEXT + bytes([index]) for index in (1, 2, 3)]
-    assert store.at_rest_status().sealed_segments == 3
+    assert store.get_encoding_status().sealed_segments == 3
 
 
 # Damage, and worse
@@ -489,14 +489,14 @@ def test_a_compressed_frame_cannot_expand_beyond_its_recorded_size():
     frame = zstandard.compress(bytes(10_000_000))
     stored = struct.pack("<II", 100, 0) + frame
     with pytest.raises(ValueError, match="another length than recorded"):
-        decode_record_body(stored, COMPRESSED, None, index=1, term=1, entry_type=0)
+        decode_record_body(stored, RECORD_FLAG_COMPRESSED, None, index=1, term=1, entry_type=0)
 
 
 @given(stored=st.binary(max_size=100), flags=st.integers(0, 7))
 def test_no_bytes_open_by_chance(stored, flags):
     """Whatever lies there: ValueError, no other failure and no data."""
     cipher = Keyring([KEY]).cipher(KEY.key_id, bytes(16))
-    if flags & (COMPRESSED | SEALED):
+    if flags & (RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED):
         with pytest.raises(ValueError, match=r"it|too short"):
             decode_record_body(stored, flags, cipher, index=1, term=1, entry_type=0)
 

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from kingbus.pb.record_pb2 import BatchRow
-from kingbus.storage.ballast import Ballast, ballast_bytes
-from kingbus.storage.database import Batch, Database
+from kingbus.storage.ballast import DiskBallastFile, ballast_bytes
+from kingbus.storage.database import Database, DatabaseWriteBatch
 from kingbus.storage.errors import FatalStorageError, NotEnoughSpaceError
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.small_disk import small_disk
 from tests.support.storage.simulated_disk import SimulatedDisk
 
@@ -21,28 +21,28 @@ SIZE = 1000
 def test_emergency_disk_space_file_is_allocated_only_if_it_fits_and_can_be_released():
     """Only where there is room for it and a little more."""
     disk = SimulatedDisk(capacity=1200)
-    ballast = Ballast(PATH, SIZE, files=disk)
-    assert not ballast.hold()
+    ballast = DiskBallastFile(PATH, SIZE, files=disk)
+    assert not ballast.try_reserve_space()
     assert disk.names(PATH.parent) == []
 
     disk.capacity = 1300
-    assert ballast.hold()
+    assert ballast.try_reserve_space()
     assert disk.free_bytes(PATH.parent) == 300
     assert ballast.release()
     assert not ballast.is_held
     assert not ballast.release()
     disk.capacity = 100
-    assert not ballast.hold()
+    assert not ballast.try_reserve_space()
 
 
 def test_the_ballast_survives_a_restart():
     """On a full disk too; one of another size is made anew."""
     disk = SimulatedDisk(capacity=1300)
-    assert Ballast(PATH, SIZE, files=disk).hold()
+    assert DiskBallastFile(PATH, SIZE, files=disk).try_reserve_space()
     disk.capacity = 1000
 
-    assert Ballast(PATH, SIZE, files=disk).hold()
-    assert Ballast(PATH, SIZE // 2, files=disk).hold()
+    assert DiskBallastFile(PATH, SIZE, files=disk).try_reserve_space()
+    assert DiskBallastFile(PATH, SIZE // 2, files=disk).try_reserve_space()
     assert disk.file_bytes(PATH) == SIZE // 2
 
 
@@ -65,8 +65,8 @@ class FullOnce(Database):
 
 @pytest.fixture
 def ballast(tmp_path):
-    made = Ballast(tmp_path / "ballast", SIZE)
-    assert made.hold()
+    made = DiskBallastFile(tmp_path / "ballast", SIZE)
+    assert made.try_reserve_space()
     return made
 
 
@@ -76,10 +76,10 @@ def test_database_write_on_a_full_disk_succeeds_after_emergency_space_is_release
     """The database is opened again, has what it had, and takes the same write once."""
     database = FullOnce(tmp_path / "state", ballast=ballast)
     store = StateStore(database)
-    store.write(StateWrite(applied=1, batches=[(1, BatchRow(file=1))]))
+    store.write(StateDatabaseWrite(applied=1, batches=[(1, BatchRow(file=1))]))
     database.full = True
 
-    store.write(StateWrite(applied=2, batches=[(2, BatchRow(file=2))], deleted_batches=[7]))
+    store.write(StateDatabaseWrite(applied=2, batches=[(2, BatchRow(file=2))], deleted_batches=[7]))
 
     assert not ballast.is_held
     assert [index for index, _ in store.batch_rows(0, 0, 10)] == [1, 2]
@@ -98,7 +98,7 @@ def test_a_full_disk_is_fatal_when_no_ballast_is_left(tmp_path, ballast, monkeyp
     for each in (None, ballast):
         database = Full(tmp_path / "state", ballast=each)
         with pytest.raises(FatalStorageError, match="No space left"):
-            database.write(Batch())
+            database.write(DatabaseWriteBatch())
         database.close()
     assert not ballast.is_held
 
@@ -124,7 +124,7 @@ def test_a_write_waits_if_another_process_takes_the_freed_ballast_space(
     monkeypatch.setattr("kingbus.storage.database.REGAIN_SECONDS", 60 if comes_back else 0)
     with small_disk(tmp_path / "disk", megabytes=40) as disk:
 
-        class Taken(Ballast):
+        class Taken(DiskBallastFile):
             def release(self):
                 was_held = super().release()
                 disk.empty()
@@ -133,8 +133,8 @@ def test_a_write_waits_if_another_process_takes_the_freed_ballast_space(
                 return was_held
 
         ballast = Taken(disk.path / "ballast", 8 << 20)
-        assert ballast.hold()
-        database, batch = Database(disk.path / "state", ballast=ballast), Batch()
+        assert ballast.try_reserve_space()
+        database, batch = Database(disk.path / "state", ballast=ballast), DatabaseWriteBatch()
         batch.put(b"key", b"value")
         database.write(batch, sync=True)
         disk.fill()
@@ -161,10 +161,10 @@ def test_rocksdb_survives_a_really_full_disk_by_using_the_ballast(tmp_path):
     Reads in other threads see nothing of it.
     """
     with small_disk(tmp_path / "disk", megabytes=40) as disk:
-        ballast = Ballast(disk.path / "ballast", 8 << 20)
-        assert ballast.hold()
+        ballast = DiskBallastFile(disk.path / "ballast", 8 << 20)
+        assert ballast.try_reserve_space()
         store = StateStore.open(disk.path / "state", ballast=ballast)
-        store.write(StateWrite(applied=1, batches=[(1, BatchRow(file=1))]), sync=True)
+        store.write(StateDatabaseWrite(applied=1, batches=[(1, BatchRow(file=1))]), sync=True)
         disk.fill()
         stop, failures = threading.Event(), []
 
@@ -183,10 +183,10 @@ def test_rocksdb_survives_a_really_full_disk_by_using_the_ballast(tmp_path):
             index += 1
             assert index < 100_000, "the disk is not full"
             row = BatchRow(file=index, gtids=random.Random(index).randbytes(2000))
-            store.write(StateWrite(applied=index, batches=[(index, row)]))
+            store.write(StateDatabaseWrite(applied=index, batches=[(index, row)]))
         for _ in range(100):
             index += 1
-            store.write(StateWrite(applied=index, batches=[(index, BatchRow(file=index))]))
+            store.write(StateDatabaseWrite(applied=index, batches=[(index, BatchRow(file=index))]))
         stop.set()
         reader.join()
         assert failures == []
@@ -194,7 +194,7 @@ def test_rocksdb_survives_a_really_full_disk_by_using_the_ballast(tmp_path):
         store = StateStore.open(disk.path / "state", ballast=ballast)
         assert store.applied() == index
         assert [each for each, _ in store.batch_rows(0, 0, 1 << 20)] == list(range(1, index + 1))
-        assert not ballast.hold()
+        assert not ballast.try_reserve_space()
         disk.empty()
-        assert ballast.hold()
+        assert ballast.try_reserve_space()
         store.close()

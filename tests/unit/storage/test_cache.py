@@ -63,6 +63,6 @@ def test_entry_cache_trims_only_applied_entries() -> None:
     )
     cache.add([Entry(1, index, EntryType.NORMAL, data) for index in range(5, 21)])
     for applied, first in ((0, 5), (12, 5), (13, 6), (20, 13)):
-        cache.trim(applied)
+        cache.evict_applied_entries(applied)
         assert cache.get(first, 21, 0)
         assert cache.get(first - 1, 21, 0) is None

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from kingbus.raft.types import HardState
 from kingbus.storage.crash_scan import discard_torn
-from kingbus.storage.directory import FORMAT_VERSION, DataDirectory, Identity
+from kingbus.storage.directory import FORMAT_VERSION, DataDirectory, NodeIdentity
 from kingbus.storage.errors import (
     CorruptRecordError,
     DirectoryInUseError,
+    DiskFullError,
     NewerFormatError,
-    NoRoomError,
     StorageError,
     WrongIdentityError,
 )
@@ -24,7 +24,9 @@ from kingbus.storage.log import LogStore
 from tests.support.small_disk import small_disk
 from tests.support.storage.logs import append, entry
 
-IDENTITY = Identity(name="n1", member_id=0xAB, cluster_id=2**64 - 1, created="2026-01-02T03:04:05Z")
+IDENTITY = NodeIdentity(
+    name="n1", member_id=0xAB, cluster_id=2**64 - 1, created="2026-01-02T03:04:05Z"
+)
 
 HOLDER = """
 import sys
@@ -68,7 +70,7 @@ def test_data_directory_refuses_a_different_member_name_or_id(tmp_path):
         with pytest.raises(WrongIdentityError, match="cluster id ffffffffffffffff"):
             directory.check_identity(cluster_id=1)
         with pytest.raises(WrongIdentityError):
-            directory.set_identity(Identity(name="n2", member_id=1, cluster_id=1))
+            directory.set_identity(NodeIdentity(name="n2", member_id=1, cluster_id=1))
 
 
 @pytest.mark.process
@@ -246,11 +248,11 @@ def test_cluster_identity_replaced_by_a_forced_recovery_survives_reopening(tmp_p
     later = replace(IDENTITY, cluster_id=7, origin_id=5, former_ids=(5, 6))
     with DataDirectory.open_or_create(tmp_path) as directory:
         directory.set_identity(IDENTITY)
-        assert directory.identity.served_id == IDENTITY.cluster_id
+        assert directory.identity.original_cluster_id == IDENTITY.cluster_id
         directory.replace_identity(later)
     with DataDirectory.open_existing(tmp_path) as directory:
         assert directory.identity == later
-        assert directory.identity.served_id == 5
+        assert directory.identity.original_cluster_id == 5
 
 
 def test_bit_flips_in_the_identity_file_are_detected(tmp_path):
@@ -261,13 +263,13 @@ def test_bit_flips_in_the_identity_file_are_detected(tmp_path):
             data = bytearray(whole)
             data[at] ^= 1 << bit
             try:
-                found = Identity.decode(bytes(data))
+                found = NodeIdentity.decode(bytes(data))
             except ValueError:
                 continue
             assert found == IDENTITY, (at, bit)
     fields = json.loads(whole)
     del fields["crc"]
-    assert Identity.decode(json.dumps(fields).encode()) == IDENTITY
+    assert NodeIdentity.decode(json.dumps(fields).encode()) == IDENTITY
 
 
 def test_only_a_new_restore_can_open_an_unfinished_restore_directory(tmp_path):
@@ -280,7 +282,7 @@ def test_only_a_new_restore_can_open_an_unfinished_restore_directory(tmp_path):
     for opened in (DataDirectory.open_or_create, DataDirectory.open_existing):
         with pytest.raises(StorageError, match="was not finished"):
             opened(path)
-    identity = Identity(name="a", member_id=1, cluster_id=2)
+    identity = NodeIdentity(name="a", member_id=1, cluster_id=2)
     with DataDirectory.open_for_restore(path) as directory:
         assert {each.name for each in path.iterdir()} == {"FORMAT", "LOCK", "restoring"}
         directory.finish_restore(identity)
@@ -297,7 +299,7 @@ def test_a_file_write_on_a_full_disk_fails_and_keeps_the_old_content(tmp_path):
     ):
         directory.write_file("log-start", b"old")
         disk.fill()
-        with pytest.raises(NoRoomError, match=r"cannot write .*/log-start: .*No space left"):
+        with pytest.raises(DiskFullError, match=r"cannot write .*/log-start: .*No space left"):
             directory.write_file("log-start", b"new")
         assert (disk.path / "log-start").read_bytes() == b"old"
 

@@ -119,7 +119,7 @@ def test_descriptor_pool_limits_idle_open_files(tmp_path):
     pool = DescriptorPool(files, limit=3)
 
     for path in paths * 2:
-        with pool.use(path) as fd, pool.use(path) as other:
+        with pool.borrow_descriptor(path) as fd, pool.borrow_descriptor(path) as other:
             assert files.pread(fd, 9, 0) == files.pread(other, 9, 0) == path.name.encode()
         assert len(open_descriptors() - before) <= 4
     pool.close()
@@ -132,16 +132,16 @@ def test_descriptors_of_a_removed_file_are_closed(tmp_path):
     files, path = LocalFileSystem(), tmp_path / "a"
     path.write_bytes(b"data")
     pool = DescriptorPool(files)
-    with pool.use(path) as first:
-        with pool.use(path):
+    with pool.borrow_descriptor(path) as first:
+        with pool.borrow_descriptor(path):
             pass
         path.unlink()
-        pool.drop(path)
+        pool.close_descriptors_of_file(path)
         assert files.pread(first, 4, 0) == b"data"
 
     opened = [Path(fd).readlink() for fd in open_descriptors() if os.path.lexists(fd)]
     assert not [name for name in opened if name.name.startswith("a ")]
-    with pytest.raises(FileNotFoundError), pool.use(path):
+    with pytest.raises(FileNotFoundError), pool.borrow_descriptor(path):
         pass
 
 
@@ -150,14 +150,18 @@ def test_the_pool_raises_instead_of_opening_a_file_when_opening_is_not_allowed(t
     path = tmp_path / "file"
     path.write_bytes(b"data")
     pool = DescriptorPool(LocalFileSystem())
-    with pytest.raises(BlockingIOError), pool.use(path, may_open=False):
+    with pytest.raises(BlockingIOError), pool.borrow_descriptor(path, may_open=False):
         pass
-    with pool.use(path) as first, pytest.raises(BlockingIOError), pool.use(path, may_open=False):
+    with (
+        pool.borrow_descriptor(path) as first,
+        pytest.raises(BlockingIOError),
+        pool.borrow_descriptor(path, may_open=False),
+    ):
         pass
-    with pool.use(path, may_open=False) as again:
+    with pool.borrow_descriptor(path, may_open=False) as again:
         assert again == first
-    pool.drop(path)
-    with pytest.raises(BlockingIOError), pool.use(path, may_open=False):
+    pool.close_descriptors_of_file(path)
+    with pytest.raises(BlockingIOError), pool.borrow_descriptor(path, may_open=False):
         pass
     pool.close()
 

@@ -12,7 +12,7 @@ from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType, HardState
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore, LogWrite
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from kingbus.storage.verify import verify_log
 from tests.support.storage.logs import Writing
 
@@ -51,7 +51,7 @@ def write_for_ever(path, seed):
         writing.write()
         writing.publish()
         rows = [(index, BatchRow(file=index)) for index in range(state.applied() + 1, commit + 1)]
-        state.write(StateWrite(applied=commit, batches=rows))
+        state.write(StateDatabaseWrite(applied=commit, batches=rows))
         sys.stdout.write(f"{first} {last} {term} {commit}\n")
         sys.stdout.flush()
 

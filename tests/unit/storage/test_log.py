@@ -19,8 +19,8 @@ from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot,
 from kingbus.storage.errors import (
     CorruptRecordError,
     DirectoryInUseError,
+    DiskFullError,
     FatalStorageError,
-    NoRoomError,
     NotEnoughSpaceError,
     StorageError,
     WrongIdentityError,
@@ -450,7 +450,7 @@ def test_append_on_a_full_disk_leaves_the_log_unchanged_and_can_be_retried(logs)
     write = LogWrite(entries=[entry(2, bytes(9000))], hard_state=commit(1, term=2))
 
     for _ in range(3):
-        with pytest.raises(NoRoomError, match="is full"):
+        with pytest.raises(DiskFullError, match="is full"):
             store.write(write)
         assert store.last_index() == 1
         assert store.initial_state()[0] == HardState()
@@ -473,7 +473,7 @@ def test_a_write_that_runs_out_of_space_inside_a_segment_is_rolled_back(logs, nu
     append(store, entry(1, b"kept"))
     for size in (5000, 100):
         logs.disk.errors["pwritev"] = number
-        with pytest.raises(NoRoomError):
+        with pytest.raises(DiskFullError):
             append(store, entry(2, bytes(size)), hard_state=commit(1, term=3))
     logs.disk.errors["pwritev"] = number
     assert not store.note_idle()
@@ -503,7 +503,7 @@ def test_purge_on_a_full_disk_raises_and_succeeds_once_space_is_free(logs):
     for index in range(1, 8):
         append(store, entry(index, bytes(1500)), hard_state=commit(index))
     logs.disk.errors["pwritev"] = errno.ENOSPC
-    with pytest.raises(NoRoomError):
+    with pytest.raises(DiskFullError):
         store.truncate_before(6)
     assert store.first_index() == 1
 

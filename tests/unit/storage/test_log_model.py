@@ -17,7 +17,7 @@ from hypothesis.stateful import (
 
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
 from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, Keyring
-from kingbus.storage.errors import FatalStorageError, NoRoomError
+from kingbus.storage.errors import DiskFullError, FatalStorageError
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.storage.logs import Writing
 from tests.support.storage.observation import FORMS, KEY, State, observe
@@ -183,7 +183,7 @@ class LogMachine(RuleBasedStateMachine):
         refused = failed = False
         try:
             write.write()
-        except NoRoomError:
+        except DiskFullError:
             refused = True
         except FatalStorageError:
             failed = True

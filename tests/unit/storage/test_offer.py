@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.storage.copy.errors import UnfitOfferError
-from kingbus.storage.copy.offer import IndexFile, Offer, Piece
+from kingbus.storage.copy.errors import UnusableDonorError
+from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile, OfferedSegment
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import SegmentHeader
 
@@ -22,20 +22,20 @@ HEADER = SegmentHeader(
     key_id="11" * 8,
     chain_start=7,
 )
-OFFER = Offer(
+OFFER = CopyManifest(
     cluster_id=(1 << 64) - 1,
     term=2,
     applied=17,
     applied_term=2,
     start=LogStart(index=8, term=1),
     start_file=b"",
-    segments=(Piece(header=HEADER, stop=18, size=4096),),
-    index_files=(IndexFile(name="CURRENT", size=16, digest="ab"),),
+    segments=(OfferedSegment(header=HEADER, stop=18, size=4096),),
+    index_files=(OfferedDatabaseFile(name="CURRENT", size=16, digest="ab"),),
 )
 
 
 def test_log_copy_offer_round_trips_through_encode_and_decode() -> None:
-    assert Offer.decode(OFFER.encode()) == OFFER
+    assert CopyManifest.decode(OFFER.encode()) == OFFER
 
 
 @pytest.mark.parametrize(
@@ -62,10 +62,10 @@ def test_offer_with_a_wrongly_typed_field_is_refused(
     for step in path[:-1]:
         parent = parent[step]
     parent[path[-1]] = value
-    with pytest.raises(UnfitOfferError, match="cannot be read"):
-        Offer.decode(zlib.compress(json.dumps(fields).encode()))
+    with pytest.raises(UnusableDonorError, match="cannot be read"):
+        CopyManifest.decode(zlib.compress(json.dumps(fields).encode()))
 
 
 def test_deeply_nested_json_is_refused() -> None:
-    with pytest.raises(UnfitOfferError, match="cannot be read"):
-        Offer.decode(zlib.compress(b"[" * 100_000))
+    with pytest.raises(UnusableDonorError, match="cannot be read"):
+        CopyManifest.decode(zlib.compress(b"[" * 100_000))

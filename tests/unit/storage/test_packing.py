@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from kingbus.crc import crc32
 from kingbus.raft.types import ConfState, Entry, EntryType, Snapshot, limit_size
 from kingbus.state.command import head_bytes
-from kingbus.state.retention import Usage
+from kingbus.state.retention import NodeDiskUsage
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.errors import CorruptRecordError, SealedLogError, StorageError
+from kingbus.storage.errors import CorruptRecordError, MissingEncryptionKeyError, StorageError
 from kingbus.storage.note_seal import open_note
 from kingbus.storage.packing import Packing
 from kingbus.storage.repair import CannotRepairError, repair_log
@@ -107,12 +107,12 @@ def test_segment_packing_reduces_disk_usage_by_removing_per_entry_overhead(logs)
     """The reserve sees that, also after a start."""
     entries = [command(index, tail=Random(index).randbytes(400)) for index in range(1, 120)]
     store = written(logs, entries, segment_bytes=64 << 10)
-    used, spare = store.bytes_used, store.spare_bytes
+    used, spare = store.bytes_used, store.unused_disk_budget_bytes
     assert pack(store, job=Packing(store, head_bytes)) == [True]
 
     (_, stop), (size, _) = store.segment_sizes()
     assert size == logs.size(logs.segment_paths()[0]) < 410 * (stop - 1)
-    assert used - store.bytes_used == store.spare_bytes - spare > 170 * (stop - 1)
+    assert used - store.bytes_used == store.unused_disk_budget_bytes - spare > 170 * (stop - 1)
     saved = store.saved_bytes
     store.close()
     assert logs.open().saved_bytes == saved != {}
@@ -153,16 +153,16 @@ def test_encrypted_entries_stay_encrypted_after_packing(logs):
 
     assert not any(TEXT in logs.disk.names_now[path].data for path in logs.segment_paths())
     assert (verified(logs, None).problem, verified(logs, None).unopened) == (None, 40)
-    with pytest.raises(SealedLogError):
+    with pytest.raises(MissingEncryptionKeyError):
         logs.open()
 
 
 def test_span_index_records_are_encrypted_like_new_log_entries():
     clear, sealed = (Logs().open(at_rest=form) for form in (PLAIN, SEALS))
-    note = sealed.seal_note(TEXT)
+    note = sealed.encrypt_span_summary(TEXT)
 
     assert TEXT not in note
-    assert sealed.open_note(note) == sealed.open_note(clear.seal_note(TEXT)) == TEXT
+    assert sealed.open_note(note) == sealed.open_note(clear.encrypt_span_summary(TEXT)) == TEXT
     assert clear.open_note(note) is None
     assert open_note(note[:-1], KEYS) is open_note(note[:10], KEYS) is None
 
@@ -269,7 +269,7 @@ def test_segment_packing_pauses_and_frees_its_temporary_file_when_disk_space_is_
     disk.capacity -= disk.free_bytes(logs.directory) - 2 * 4096
     assert not job.step(ALL)
     disk.capacity += 1 << 20
-    store.index_bytes += store.spare_bytes
+    store.index_bytes += store.unused_disk_budget_bytes
     assert not job.step(ALL)
     assert not has_copy(logs)
 
@@ -293,8 +293,8 @@ def test_packing_works_within_a_full_disk_reserve_without_exceeding_it(logs):
     for index in range(1, 200):
         append(store, command(index, tail=bytes(200)), hard_state=commit(index))
         starts, held = store.segment_sizes()
-        usage = Usage(starts=starts, sizes=held, index_bytes=0, **sizes)
-        store.truncate_before(usage.first_needed())
+        usage = NodeDiskUsage(segment_first_indexes=starts, sizes=held, index_bytes=0, **sizes)
+        store.truncate_before(usage.oldest_index_that_fits())
         assert all(pack(store, job=job)[:-1])
         assert logs.disk.capacity - logs.disk.free_bytes(logs.directory) <= store.reserve_bytes
     assert store.first_index() > 80

@@ -316,7 +316,7 @@ def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number)
             pass
         before, path = observe(store), member.segment_paths()[number]
         member.data(path)[lost] = b"?" * len(member.data(path)[lost])
-        store.suspect(path)
+        store.request_segment_check(path)
         store.note_idle()
 
         for damage in store.damages.all():
@@ -337,7 +337,7 @@ def test_segment_repair_at_full_disk_quota_reuses_the_preallocated_segments_spac
     for index in range(member.says.last + 1, member.says.last + 9):
         append(store, Entry(13, index, data=bytes(900)))
     assert PREALLOCATED_SEGMENT_FILE in member.disk.names(member.directory)
-    store.index_bytes += store.spare_bytes
+    store.index_bytes += store.unused_disk_budget_bytes
     segment, seen = store.closed_segments()[1][0], []
     header, size = segment.header, segment.file_bytes
     del member.data(segment.path)[700:]
@@ -353,8 +353,8 @@ def test_segment_repair_at_full_disk_quota_reuses_the_preallocated_segments_spac
     repair_segment(store, segment, fetch, len)
 
     assert seen[-1] == {REPAIR_TEMP_FILE}
-    assert store.spare_bytes == size - segment.file_bytes
-    assert store.open_segment(header) is None  # places in the old file no longer apply
+    assert store.unused_disk_budget_bytes == size - segment.file_bytes
+    assert store.open_segment_file(header) is None  # places in the old file no longer apply
 
 
 @pytest.mark.parametrize("form", FORMS)

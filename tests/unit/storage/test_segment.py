@@ -78,7 +78,7 @@ def test_a_tail_merges_to_the_same(first, second):
     """What a write gathers aside and merges later equals what it would have added directly."""
     index, records = SegmentIndex(70), {}
     offset = apply(index, records, first)
-    tail = index.tail()
+    tail = index.new_empty_continuation()
     before = index.encode()
     apply(tail, records, second, offset)
     assert index.encode() == before
@@ -86,7 +86,7 @@ def test_a_tail_merges_to_the_same(first, second):
     index.merge(tail)
 
     check(index, records)
-    again = index.tail()
+    again = index.new_empty_continuation()
     assert (again.last_index, again.last_term) == (index.last_index, index.last_term)
 
 

@@ -13,7 +13,7 @@ from kingbus.storage.snapshot_files import (
     pack_snapshot,
     unpack_snapshot,
 )
-from kingbus.storage.state_store import StateStore, StateWrite
+from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.storage.logs import append, entry
 from tests.support.storage.simulated_disk import PowerLostError
 
@@ -75,7 +75,7 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
     while True:
         logs.disk = type(logs.disk)(seed=crashes)
         store = filled(logs)
-        database.write(StateWrite(applied=30, term=7))
+        database.write(StateDatabaseWrite(applied=30, term=7))
         database.begin_snapshot_install(SNAPSHOT)
         logs.disk.operations_left = crashes
         try:

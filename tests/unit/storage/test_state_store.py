@@ -27,7 +27,7 @@ from kingbus.storage.keys import (
     extract_key_number,
     file_key,
 )
-from kingbus.storage.state_store import DEFERRED_ROWS_MAX, StateStore, StateWrite
+from kingbus.storage.state_store import BUFFERED_BATCH_ROWS_MAX, StateDatabaseWrite, StateStore
 
 
 @pytest.fixture
@@ -61,7 +61,7 @@ def test_all_written_state_is_read_back_after_reopening(tmp_path):
     members = Members(cluster_id=1, index=5, members=[MemberContext(member_id=9, name="n")])
     store = StateStore.open(tmp_path)
     store.write(
-        StateWrite(
+        StateDatabaseWrite(
             applied=8,
             term=2,
             batches=rows(7, 8),
@@ -87,8 +87,8 @@ def test_all_written_state_is_read_back_after_reopening(tmp_path):
 def test_batch_rows_are_returned_in_log_index_order(store):
     """Also where indexes get another length in bytes; a limit cuts; channels are apart."""
     wanted = [1, 255, 256, 65_536, 2**32, 2**63]
-    store.write(StateWrite(applied=1, batches=rows(*reversed(wanted))))
-    store.write(StateWrite(applied=2, channel=1, batches=rows(3)))
+    store.write(StateDatabaseWrite(applied=1, batches=rows(*reversed(wanted))))
+    store.write(StateDatabaseWrite(applied=2, channel=1, batches=rows(3)))
 
     assert indexes(store.batch_rows(0, 0, 100)) == wanted
     assert indexes(store.batch_rows(0, 256, 2)) == [256, 65_536]
@@ -102,8 +102,12 @@ def test_batch_rows_are_returned_in_log_index_order(store):
 @pytest.mark.parametrize("gone", [range(3, 6), [3, 4, 5, 99]])
 def test_state_write_applies_deletes_before_puts(store, gone):
     """A range or a list, of rows that may never have been."""
-    store.write(StateWrite(applied=8, batches=rows(*range(1, 9)), files=[FileRow(ordinal=4)]))
-    store.write(StateWrite(applied=9, deleted_batches=gone, batches=rows(4), deleted_files=[4, 5]))
+    store.write(
+        StateDatabaseWrite(applied=8, batches=rows(*range(1, 9)), files=[FileRow(ordinal=4)])
+    )
+    store.write(
+        StateDatabaseWrite(applied=9, deleted_batches=gone, batches=rows(4), deleted_files=[4, 5])
+    )
 
     assert indexes(store.batch_rows(0, 0, 100)) == [1, 2, 4, 6, 7, 8]
     assert store.file_rows(0) == []
@@ -111,9 +115,9 @@ def test_state_write_applies_deletes_before_puts(store, gone):
 
 def test_checkpoints_are_per_channel(store):
     """Each channel has its newest."""
-    store.write(StateWrite(applied=1, checkpoint=RelayState(index=1)))
-    store.write(StateWrite(applied=2, channel=5, checkpoint=RelayState(channel=5, index=2)))
-    store.write(StateWrite(applied=3, checkpoint=RelayState(index=3)), sync=True)
+    store.write(StateDatabaseWrite(applied=1, checkpoint=RelayState(index=1)))
+    store.write(StateDatabaseWrite(applied=2, channel=5, checkpoint=RelayState(channel=5, index=2)))
+    store.write(StateDatabaseWrite(applied=3, checkpoint=RelayState(index=3)), sync=True)
 
     assert store.checkpoint(0).index == 3
     assert store.checkpoint(5).index == 2
@@ -123,7 +127,7 @@ def test_closing_releases_the_lock(tmp_path):
     """Iterators are not left behind: after any read the directory can be opened again."""
     for _ in range(3):
         store = StateStore.open(tmp_path)
-        store.write(StateWrite(applied=1, batches=rows(1, 2, 3)))
+        store.write(StateDatabaseWrite(applied=1, batches=rows(1, 2, 3)))
         assert len(store.batch_rows(0, 0, 1)) == 1
         assert store.last_batch_row(0, 2) is not None
         with pytest.raises(DirectoryInUseError):
@@ -196,7 +200,7 @@ SNAPSHOT = Snapshot(50, 3, ConfState((1, 2), (3,)), b"data", 60)
 
 def fill(store):
     store.write(
-        StateWrite(
+        StateDatabaseWrite(
             applied=8,
             term=2,
             batches=rows(7, 8),
@@ -214,7 +218,7 @@ def test_state_saved_at_a_binlogs_start_is_deleted_when_the_binlog_is_purged(sto
     assert store.start(0, 2) == RelayState(index=6)
     assert store.start(1, 2) is None
 
-    store.write(StateWrite(applied=9, deleted_files=[1]))
+    store.write(StateDatabaseWrite(applied=9, deleted_files=[1]))
 
     assert store.start(0, 1) is None
     assert store.start(0, 2) == RelayState(index=6)
@@ -252,13 +256,13 @@ def test_state_store_accepts_writes_after_a_sync(store):
     """It makes durable what came before, and disturbs nothing."""
     fill(store)
     store.sync()
-    store.write(StateWrite(applied=9))
+    store.write(StateDatabaseWrite(applied=9))
     assert store.applied() == 9
 
 
 def defer(store, *at):
     for index, row in rows(*at):
-        store.defer(0, index, 3, row)
+        store.buffer_batch_row(0, index, 3, row)
 
 
 def after_a_crash(store, tmp_path):
@@ -292,7 +296,7 @@ def test_buffered_index_rows_are_flushed_before_any_read_sync_or_close(store, tm
 
 def test_later_delete_or_snapshot_install_overrides_buffered_index_rows(store):
     defer(store, 1, 2, 3)
-    store.write(StateWrite(applied=4, term=5, deleted_batches=range(2, 4)))
+    store.write(StateDatabaseWrite(applied=4, term=5, deleted_batches=range(2, 4)))
     assert (store.applied_with_term(), indexes(store.batch_rows(0, 0, 9))) == ((4, 5), [1])
     defer(store, 5)
     snapshot = Snapshot(index=90, term=6, conf_state=ConfState())
@@ -301,8 +305,8 @@ def test_later_delete_or_snapshot_install_overrides_buffered_index_rows(store):
 
 
 def test_buffered_index_rows_are_flushed_when_the_buffer_limit_is_reached(store, tmp_path):
-    defer(store, *range(1, DEFERRED_ROWS_MAX + 2))
-    assert after_a_crash(store, tmp_path)[0] == (DEFERRED_ROWS_MAX, 3)
+    defer(store, *range(1, BUFFERED_BATCH_ROWS_MAX + 2))
+    assert after_a_crash(store, tmp_path)[0] == (BUFFERED_BATCH_ROWS_MAX, 3)
 
 
 def test_reader_threads_see_all_previously_buffered_index_rows(store):

@@ -16,7 +16,7 @@ from kingbus.crc import crc32
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState
 from kingbus.storage import files
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.errors import FatalStorageError, NoRoomError
+from kingbus.storage.errors import DiskFullError, FatalStorageError
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.storage.logs import Logs, Writing, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY, observe
@@ -81,7 +81,7 @@ class Side:
         writing, before = Writing(store, write, steady=self.steady), store.last_index()
         try:
             writing.write()
-        except NoRoomError as error:
+        except DiskFullError as error:
             return repr(error)
         except FatalStorageError as error:
             with pytest.raises(FatalStorageError):
@@ -108,7 +108,7 @@ class Side:
             "terms": [store.term(index) for index in indexes],
             "state": observe(store),
             "sizes": (store.segment_sizes(), store.bytes_used, store.is_out_of_room),
-            "at rest": replace(store.at_rest_status(), seconds=0.0),
+            "at rest": replace(store.get_encoding_status(), seconds=0.0),
         }
 
 
@@ -179,7 +179,7 @@ def test_fast_path_append_is_one_write_and_one_sync_in_every_encoding(logs, form
 
 def test_truncation_frees_segments_in_another_thread(tmp_path):
     """The writing thread never has the last descriptor of a large segment, and none is leaked."""
-    size = files.CLOSE_LATER_BYTES_MIN
+    size = files.BACKGROUND_CLOSE_BYTES_MIN
     store = LogStore.open(tmp_path, segment_bytes=size, reserve_bytes=1 << 30)
     append(store, entry(1, bytes(size)), entry(2), hard_state=commit(2))
     first = min(tmp_path.glob("0*.segment"))

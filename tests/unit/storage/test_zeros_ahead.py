@@ -10,7 +10,7 @@ import pytest
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.errors import FatalStorageError
 from kingbus.storage.log import LogWrite
-from kingbus.storage.zeros_ahead import SMALL_WRITES_AFTER_LARGE, ZERO_FILL_BYTES_MAX
+from kingbus.storage.zeros_ahead import ZERO_FILL_BYTES_MAX, ZERO_FILL_PAUSE_WRITES
 from tests.support.storage.logs import Logs, Writing, append, commit, entry
 from tests.support.storage.observation import FORMS, KEY
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
@@ -116,7 +116,7 @@ def test_zero_filling_stops_during_large_writes_and_resumes_with_small_writes(st
     for _ in range(20):
         write(store, 200_000, steady=steady)
         append(store, hard_state=commit(store.last_index()))
-    for _ in range(SMALL_WRITES_AFTER_LARGE - 1):
+    for _ in range(ZERO_FILL_PAUSE_WRITES - 1):
         write(store, 100, steady=steady)
     assert logs.disk.counts["zeros"] == 0
     write(store, 100, steady=steady)

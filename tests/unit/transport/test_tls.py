@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from kingbus.daemon.tls.peer_tls import _load_certificate
-from kingbus.security.authority import MEMBER_ROLE, Identity, Trust
+from kingbus.security.authority import MEMBER_ROLE, MemberCertificateIdentity, TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret
 from kingbus.transport.connection import Connection
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream, client_context, server_context
@@ -18,11 +18,14 @@ from kingbus.transport.tls import CLUSTER_NAME, TlsStream, client_context, serve
 @asynccontextmanager
 async def linked():
     """Both ends of a connection with verified certificates."""
-    trust = Trust(secret=ClusterSecret.of(b"k" * 32))
+    trust = TrustedAuthorities(secret=ClusterSecret.from_key_bytes(b"k" * 32))
     issued = trust.authority.issue(
-        Identity(cluster_id=1, member_id=1, role=MEMBER_ROLE), datetime.now(UTC)
+        MemberCertificateIdentity(cluster_id=1, member_id=1, role=MEMBER_ROLE), datetime.now(UTC)
     )
-    contexts = client_context(trust.accepted()), server_context(trust.accepted())
+    contexts = (
+        client_context(trust.accepted_authorities_pem()),
+        server_context(trust.accepted_authorities_pem()),
+    )
     for each in contexts:
         _load_certificate(each, issued)
     ends = {}

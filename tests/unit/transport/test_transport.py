@@ -331,7 +331,9 @@ async def test_removed_member_is_disconnected_and_told_of_its_removal():
         removal = MemberChange(kind=ChangeKind.REMOVE, member=cluster.named("b"))
         a.transport.set_cluster(cluster.apply(1, removal))
         await eventually(lambda: b.events.removed_by)
-        await eventually(lambda: b'peer_connected{peer="b"}' not in metrics.exposition())
+        await eventually(
+            lambda: b'peer_connected{peer="b"}' not in metrics.render_prometheus_text()
+        )
 
         assert set(b.events.removed_by) == {cluster.named("a").id}
         assert a.transport.facts(idb) is None

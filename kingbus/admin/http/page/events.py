@@ -7,13 +7,18 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypedDict
 
-from kingbus.accounts.roles import ADMIN_TOKEN, ANONYMOUS_CALLER, CALLER_WITHOUT_AUTH, READ_TOKEN
+from kingbus.accounts.roles import (
+    ADMIN_TOKEN_CALLER,
+    ANONYMOUS_CALLER,
+    CALLER_WITHOUT_AUTH,
+    READ_TOKEN_CALLER,
+)
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Operation, Route
 from kingbus.admin.journal.news import KIND_SOURCE
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
-PAGE_EVENTS_MAX: Final = 50
+STATUS_PAGE_EVENTS_MAX: Final = 50
 OLD_SOURCE_LINES_MAX: Final = 10
 """The most journal entries about former source servers that the status page shows in its timeline
 of the last failover. Without a limit, a server that keeps going up and down would flood the
@@ -28,7 +33,7 @@ _OLD_SOURCE_SUBJECT_PATTERN: Final = re.compile(
 """This pattern matches the subject of a journal line about a former source, as
 `kingbus.admin.journal.failovers` writes it.
 """
-_SERVER_REPORT_ACTION: Final = "PUT /instances/sighting"
+_ROUTINE_REPORT_AUDIT_ACTION: Final = "PUT /instances/sighting"
 """The audit log action with which commands and automatic failover report each server that they log
 in to. It is routine, so the status page hides it; `kingbus audit` still shows it.
 """
@@ -62,8 +67,8 @@ _OBJECT_NAME_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addr
 that the body has.
 """
 _ANONYMOUS_CALLER_LABELS: Final = {
-    ADMIN_TOKEN.name: "somebody with the admin token",
-    READ_TOKEN.name: "somebody with the read token",
+    ADMIN_TOKEN_CALLER.name: "somebody with the admin token",
+    READ_TOKEN_CALLER.name: "somebody with the read token",
     CALLER_WITHOUT_AUTH.name: "somebody",
     ANONYMOUS_CALLER.name: "somebody",
 }
@@ -85,7 +90,7 @@ def route_summaries_by_action(operations: Iterable[Operation]) -> dict[str, str]
     return {f"{each.method} {each.path}": each.summary for each in routes}
 
 
-def lately(
+def merge_recent_events(
     audit: Sequence[replies.AuditData],
     journal: Sequence[replies.JournalData],
     summaries: Mapping[str, str],
@@ -98,10 +103,10 @@ def lately(
             text=_audit_line_to_sentence(each, summaries),
         )
         for each in audit
-        if not (each.done and each.action == _SERVER_REPORT_ACTION)
+        if not (each.done and each.action == _ROUTINE_REPORT_AUDIT_ACTION)
     ]
     events += map(_journal_line_to_event, journal)
-    return sorted(events, key=lambda each: each["time"])[::-1][:PAGE_EVENTS_MAX]
+    return sorted(events, key=lambda each: each["time"])[::-1][:STATUS_PAGE_EVENTS_MAX]
 
 
 def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypedDict
 
 from kingbus.health.checks.finding import LISTED_NAMES_MAX
-from kingbus.health.site import Site
+from kingbus.health.site import ChannelServersSummary
 from kingbus.health.verdict import OK, Verdict
 
 HEADLINE_FAILED_OVER: Final = "FAILED OVER"
@@ -29,7 +29,7 @@ class Headline(TypedDict):
     notes: list[str]
 
 
-def build_headline(verdict: Verdict, sites: Sequence[Site]) -> Headline:
+def build_headline(verdict: Verdict, sites: Sequence[ChannelServersSummary]) -> Headline:
     """Build the status page's headline. It shows the cluster's health verdict if that is not OK,
     and otherwise a recent failover, lost protection, or a database server with a problem.
     """
@@ -61,7 +61,7 @@ def build_headline(verdict: Verdict, sites: Sequence[Site]) -> Headline:
     )
 
 
-def _lost_protection_sentences(site: Site) -> Iterator[str]:
+def _lost_protection_sentences(site: ChannelServersSummary) -> Iterator[str]:
     # Add this sentence only for the severities `warning` and `degraded`. In worse states the
     # headline already says that commits are blocked or that the cluster has no leader.
     if site["commits"]["severity"] in {"warning", "degraded"}:
@@ -70,7 +70,7 @@ def _lost_protection_sentences(site: Site) -> Iterator[str]:
         yield "Automatic failover is not ready."
 
 
-def _troubled_server_sentences(site: Site) -> Iterator[str]:
+def _troubled_server_sentences(site: ChannelServersSummary) -> Iterator[str]:
     troubled = [row for row in site["instances"] if row["severity"] != "ok"]
     if len(troubled) >= LISTED_NAMES_MAX:
         yield f"{len(troubled)} of {len(site['instances'])} instances have a problem."
@@ -84,7 +84,7 @@ def _troubled_server_sentences(site: Site) -> Iterator[str]:
             yield f"{row['address']} is {row['state']}."
 
 
-def _prefix_with_channel(site: Site, sentence: str) -> str:
+def _prefix_with_channel(site: ChannelServersSummary, sentence: str) -> str:
     return f"Channel {site['channel']}: {sentence}" if site["channel"] else sentence
 
 

@@ -14,7 +14,7 @@ from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.status.examiner import HealthCheckResult
-from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, Sample
+from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
 from kingbus.api_types import ClusterStatusData
 from kingbus.health.checks.finding import Finding, group_findings
 from kingbus.health.report import SourceStatus
@@ -73,10 +73,10 @@ class LivePageData:
             return self._made
 
     async def _refresh_page_data(self) -> None:
-        samples: list[Sample] = []
+        samples: list[ThroughputAndLagSample] = []
 
         async def ask_history() -> None:
-            samples.extend(await self._operations.history.of_cluster())
+            samples.extend(await self._operations.history.collect_cluster_samples())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_history)
@@ -84,22 +84,27 @@ class LivePageData:
         past = self._collect_history_data(samples)
 
         def make() -> tuple[bytes, int]:
-            data = shown(examination, time.time()) | past
+            data = build_status_page_data(examination, time.time()) | past
             return json.dumps(data, separators=(",", ":")).encode(), len(data["replicas"])
 
         self._made, replicas = await trio.to_thread.run_sync(make)
         pause = max(PAGE_REFRESH_SECONDS / 2, replicas / REPLICAS_COLLECTED_PER_SECOND)
         self._good_until = trio.current_time() + min(pause, PAGE_REFRESH_SECONDS_MAX)
 
-    def _collect_history_data(self, samples: Sequence[Sample]) -> dict[str, Any]:
+    def _collect_history_data(self, samples: Sequence[ThroughputAndLagSample]) -> dict[str, Any]:
         """Collect the recent events, the charts' data, and how far back the logs and the archive
         reach.
         """
         operations = self._operations
         names = operations.channels.names()
-        audit, journal = operations.audit.last(events.PAGE_EVENTS_MAX), operations.journal.events()
+        audit, journal = (
+            operations.audit.last(events.STATUS_PAGE_EVENTS_MAX),
+            operations.journal.events(),
+        )
         return {
-            "lately": events.lately(audit, journal[-events.PAGE_EVENTS_MAX :], self._summaries),
+            "lately": events.merge_recent_events(
+                audit, journal[-events.STATUS_PAGE_EVENTS_MAX :], self._summaries
+            ),
             "failover_steps": events.failover_steps(journal),
             "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": samples},
             "logs": {name: reach.log_file_range(operations.channel(name)) for name in names},
@@ -107,7 +112,7 @@ class LivePageData:
         }
 
 
-def shown(examination: HealthCheckResult, now: float) -> dict[str, Any]:
+def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[str, Any]:
     """Convert the result of a cluster health check into the data of the status web page: headline,
     problems, sources, nodes and replicas. `now` is the current Unix time.
     """
@@ -133,7 +138,8 @@ def shown(examination: HealthCheckResult, now: float) -> dict[str, Any]:
         "sites": sites,
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "problems": [
-            each.as_problem() | {"cause": each.cause, "advice": each.advice} for each in findings
+            each.to_json_problem() | {"cause": each.cause, "advice": each.advice}
+            for each in findings
         ],
         "sources": [
             _source_page_data(name, source, worst)
@@ -159,7 +165,7 @@ def _legacy_keys(status: ClusterStatusData, findings: Sequence[Finding]) -> dict
     return {
         "warnings": [each.text for each in group_findings(findings)],
         "away": [
-            {**each, "name": names.of(each)}
+            {**each, "name": names.name_of_replica(each)}
             for each in sorted(status["away"], key=cut_off_urgency_key)
         ],
         # `left_out` used to count the replicas that were omitted from a truncated list. Lists are

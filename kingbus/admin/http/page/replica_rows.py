@@ -53,7 +53,7 @@ def build_replica_rows(
     names = ReplicaNames.in_cluster(status)
 
     def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
-        name, left = names.of(replica), replica["seconds_until_cut_off"]
+        name, left = names.name_of_replica(replica), replica["seconds_until_cut_off"]
         return {
             # The status page needs only a few of the replica's fields. Send all of them anyway,
             # because scripts that read the `/live` stream have always received them.

@@ -17,7 +17,7 @@ from fastapi.responses import HTMLResponse, Response
 from kingbus.accounts.roles import Role
 from kingbus.admin.api.errors import ForbiddenError, UnauthorizedError, UnavailableError
 from kingbus.admin.common.operation import (
-    Call,
+    HttpRequestContext,
     RawReply,
     Route,
 )
@@ -39,7 +39,7 @@ PAGE_SECURITY_HEADERS: Final = {
 _MEDIA_TYPES: Final = {".css": "text/css", ".js": "text/javascript"}
 
 
-def files() -> dict[str, RawReply]:
+def load_static_files() -> dict[str, RawReply]:
     """Read the page's style sheet and scripts, and return them by URL path."""
     return {
         f"/{file.name}": RawReply(
@@ -52,7 +52,7 @@ def files() -> dict[str, RawReply]:
 
 def static_file_routes() -> Iterator[Route]:
     """Yield a route for each of the page's static files."""
-    for path, file in files().items():
+    for path, file in load_static_files().items():
         yield _make_static_file_route(path, file)
 
 
@@ -61,7 +61,13 @@ def _make_static_file_route(path: str, file: RawReply) -> Route:
         return file
 
     return Route(
-        "GET", path, role=Role.NONE, summary="", of_no_channel=True, perform=serve, subject=str
+        "GET",
+        path,
+        role=Role.NONE,
+        summary="",
+        reveals_no_channel_data=True,
+        handler_method=serve,
+        get_handler_object=str,
     )
 
 
@@ -81,7 +87,7 @@ class StatusPage:
         self._viewers = trio.Semaphore(PAGE_VIEWERS_MAX)
         self._html = (_PAGE_DIRECTORY / "index.html").read_bytes()
 
-    @Route("GET", "/", role=Role.NONE, summary="A page for people", of_no_channel=True)
+    @Route("GET", "/", role=Role.NONE, summary="A page for people", reveals_no_channel_data=True)
     def page(self) -> HTMLResponse:
         return HTMLResponse(self._html, headers=PAGE_SECURITY_HEADERS)
 
@@ -93,7 +99,7 @@ class StatusPage:
         description="Server-sent events, each a JSON object.",
         responses={200: {"content": {"text/event-stream": {}}}},
     )
-    def stream(self, call: Call) -> Response:
+    def stream(self, call: HttpRequestContext) -> Response:
         viewer = {"node": self._node, "name": call.caller.name, "role": str(call.caller.role)}
         first = {"version": self._version, "viewer": viewer}
         return _LiveEventStream(self._live, json.dumps(first).encode(), self._viewers)

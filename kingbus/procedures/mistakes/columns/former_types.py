@@ -9,18 +9,24 @@ from typing import Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.binlog import charsets
-from kingbus.rows.agreement import BLOBS, FIXED_BINARY_TYPE_SIZES, LOGGED_AS
-from kingbus.rows.definitions import Definition
+from kingbus.rows.agreement import (
+    BINLOG_TYPES_BY_SQL_TYPE,
+    FIXED_BINARY_TYPE_SIZES,
+    LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
+)
+from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.table_maps import VARCHAR_COMPRESSED, Column
 from kingbus.statements.column_specs import ColumnSpec
 
 INTEGER_COLUMN_TYPES: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
 INTEGER_BITS: Final = dict(zip(INTEGER_COLUMN_TYPES, (8, 16, 24, 32, 64), strict=True))
-STRING_COLUMN_TYPES: Final = frozenset({"char", "binary", "varchar", "varbinary", *BLOBS})
+STRING_COLUMN_TYPES: Final = frozenset(
+    {"char", "binary", "varchar", "varbinary", *LENGTH_PREFIX_BYTES_BY_BLOB_TYPE}
+)
 ENUM_AND_SET_TYPES: Final = frozenset({"enum", "set"})
 
 _BINARY_STRING_TYPES: Final = frozenset(
-    {"binary", "varbinary", *(it for it in BLOBS if "blob" in it)}
+    {"binary", "varbinary", *(it for it in LENGTH_PREFIX_BYTES_BY_BLOB_TYPE if "blob" in it)}
 )
 _TYPES_WITH_PRECISION: Final = frozenset({"bit", "time", "datetime", "timestamp"})
 _BYTES_PER_CHAR_BY_CHARSET: Final = {
@@ -33,20 +39,23 @@ _FLOAT_PRECISION_BITS: Final = 24
 _LOSSLESS_TYPE_CHANGES: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
-def definition_from_table_map(column: Column, like: Definition) -> Definition:
+def definition_from_table_map(column: Column, like: ColumnDefinition) -> ColumnDefinition:
     """Reconstruct a column's former definition from its description in a table map event. Details
     that the event lacks are taken from the definition `like`.
     """
-    words = [word for word, types in LOGGED_AS.items() if column.type in types]
+    words = [word for word, types in BINLOG_TYPES_BY_SQL_TYPE.items() if column.type in types]
     high, low = divmod(column.metadata, 256)
     charset, octets, precision, scale = like.charset, 0, like.precision, like.scale
-    if column.collation is not None and column.collation not in like.collations:
+    if column.collation is not None and column.collation not in like.charset_collation_ids:
         is_shorter = (
             charset == "utf8mb4" and charsets.codec_for_collation(column.collation) == "utf-8"
         )
         charset = "utf8mb3" if is_shorter else "unknown"
     if "blob" in words:
-        words, octets = [word for word in words if BLOBS[word] == low], 256**low - 1
+        words, octets = (
+            [word for word in words if LENGTH_PREFIX_BYTES_BY_BLOB_TYPE[word] == low],
+            256**low - 1,
+        )
     elif "varchar" in words:
         octets = column.metadata - (column.type == VARCHAR_COMPRESSED)
     elif "char" in words:
@@ -65,24 +74,26 @@ def definition_from_table_map(column: Column, like: Definition) -> Definition:
         if it in STRING_COLUMN_TYPES and (it in _BINARY_STRING_TYPES) == (charset == "binary")
     ]
     word = like.type if like.type in words else next(iter(strings + words), "")
-    declared = like.declared if word == like.type else word
+    declared = like.declared_type if word == like.type else word
     if word in {*INTEGER_COLUMN_TYPES, "decimal", "float", "double"}:
         is_unsigned = like.is_unsigned if column.is_unsigned is None else column.is_unsigned
         declared = f"{word} unsigned" if is_unsigned else word
     return replace(
         like,
         type=word,
-        declared=declared,
+        declared_type=declared,
         is_nullable=column.is_nullable,
         charset=charset,
-        collations=like.collations | {column.collation} if column.collation else like.collations,
-        octets=octets,
+        charset_collation_ids=like.charset_collation_ids | {column.collation}
+        if column.collation
+        else like.charset_collation_ids,
+        max_length_bytes=octets,
         precision=precision,
         scale=scale,
     )
 
 
-def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
+def definition_from_ddl(spec: ColumnSpec, now: ColumnDefinition) -> ColumnDefinition:
     """Build a column definition from a DDL statement's column, by default in the current character
     set.
     """
@@ -99,24 +110,26 @@ def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
     return replace(
         now,
         type=word,
-        declared=f"{word} unsigned" if spec.is_unsigned else word,
+        declared_type=f"{word} unsigned" if spec.is_unsigned else word,
         charset=charset,
-        octets=octets or FIXED_BINARY_TYPE_SIZES.get(word) or 256 ** BLOBS.get(word, 0) - 1,
+        max_length_bytes=octets
+        or FIXED_BINARY_TYPE_SIZES.get(word)
+        or 256 ** LENGTH_PREFIX_BYTES_BY_BLOB_TYPE.get(word, 0) - 1,
         precision=size,
         scale=scale,
     )
 
 
-def correct_charset_by_width(specified: Definition, column: Column) -> Definition:
+def correct_charset_by_width(specified: ColumnDefinition, column: Column) -> ColumnDefinition:
     """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
-    octets = definition_from_table_map(column, specified).octets
-    if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.octets:
+    octets = definition_from_table_map(column, specified).max_length_bytes
+    if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.max_length_bytes:
         return replace(specified, charset="utf8mb3")
-    is_alike = octets == specified.octets
+    is_alike = octets == specified.max_length_bytes
     return specified if is_alike else replace(specified, charset="unknown")
 
 
-def is_wider_integer(old: Definition, new: Definition) -> bool:
+def is_wider_integer(old: ColumnDefinition, new: ColumnDefinition) -> bool:
     """Tell whether both types are integers and the new type has more bits.
 
     Such a change can lose only negative values, and only if the new type is unsigned.
@@ -124,7 +137,7 @@ def is_wider_integer(old: Definition, new: Definition) -> bool:
     return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
 
 
-def value_loss_reason(old: Definition, new: Definition) -> str:
+def value_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
     """Return why a change of type may have altered values, or an empty string if it preserved
     all.
     """
@@ -147,26 +160,30 @@ def value_loss_reason(old: Definition, new: Definition) -> str:
     elif old.type in {"float", "double"}:
         fits = new.scale is None or (old.type, old.scale) == (new.type, new.scale)
     elif old.type in FIXED_BINARY_TYPE_SIZES:
-        fits = old.octets in {0, FIXED_BINARY_TYPE_SIZES[new.type]}
+        fits = old.max_length_bytes in {0, FIXED_BINARY_TYPE_SIZES[new.type]}
     else:
         fits = old.type not in _TYPES_WITH_PRECISION or new.precision >= old.precision
     return "" if fits else "was narrowed"
 
 
-def _text_loss_reason(old: Definition, new: Definition) -> str:
+def _text_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
     is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
-    width = 1 if old.type in BLOBS else _BYTES_PER_CHAR_BY_CHARSET.get(old.charset, 1)
-    if (old.charset != new.charset and not is_wider) or old.octets % width:
+    width = (
+        1
+        if old.type in LENGTH_PREFIX_BYTES_BY_BLOB_TYPE
+        else _BYTES_PER_CHAR_BY_CHARSET.get(old.charset, 1)
+    )
+    if (old.charset != new.charset and not is_wider) or old.max_length_bytes % width:
         return "got another character set, which may have changed its values"
     # CHAR strips trailing spaces from a value, and BINARY pads a value with zero bytes.
     if new.type in {"char", "binary"} and old.type != new.type:
         return f"was converted from {old.type} to {new.type}"
-    if new.type == "binary" and new.octets > old.octets:
+    if new.type == "binary" and new.max_length_bytes > old.max_length_bytes:
         return "was padded to another length, because its BINARY type was widened"
-    needed = old.octets
-    if new.type not in BLOBS:
-        needed = old.octets // width * _BYTES_PER_CHAR_BY_CHARSET.get(new.charset, 1)
-    return "" if new.octets >= needed else "was narrowed"
+    needed = old.max_length_bytes
+    if new.type not in LENGTH_PREFIX_BYTES_BY_BLOB_TYPE:
+        needed = old.max_length_bytes // width * _BYTES_PER_CHAR_BY_CHARSET.get(new.charset, 1)
+    return "" if new.max_length_bytes >= needed else "was narrowed"
 
 
 def keeps_enum_member_numbers(old: Sequence[str | None], new: Sequence[str | None]) -> bool:

@@ -15,8 +15,8 @@ from kingbus.procedures.mistakes.columns.former_types import (
     ENUM_AND_SET_TYPES,
     INTEGER_COLUMN_TYPES,
     STRING_COLUMN_TYPES,
-    as_specified,
     correct_charset_by_width,
+    definition_from_ddl,
     definition_from_table_map,
     is_wider_integer,
     keeps_enum_member_numbers,
@@ -25,22 +25,27 @@ from kingbus.procedures.mistakes.columns.former_types import (
 from kingbus.procedures.mistakes.columns.places import ColumnOrder, find_possible_column_orders
 from kingbus.procedures.mistakes.columns.widening import make_literal_converter
 from kingbus.rows.agreement import (
-    LOGGED_AS,
+    BINLOG_TYPES_BY_SQL_TYPE,
     check_table_map_matches,
     describe_column_difference,
     has_same_members,
 )
-from kingbus.rows.column_map import ColumnMap, Unknown, UnknownDefinition
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import AlteredError
+from kingbus.rows.column_map import ColumnMap, UnknownDefinition, UnloggedColumnAttribute
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import TableAlteredError
 from kingbus.rows.table_maps import Column, MappedTable
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import ColumnHistory, SchemaHistory, Step, trace_column_changes
+from kingbus.statements.course import (
+    ColumnHistory,
+    LoggedDdlStatement,
+    SchemaHistory,
+    trace_column_changes,
+)
 
-_CONDITIONAL_CLAUSES_MAX: Final = 8
+_IF_EXISTS_CLAUSES_MAX: Final = 8
 _PAD_CHAR_SQL_MODE_BIT: Final = 1 << 31
 """The bit of PAD_CHAR_TO_FULL_LENGTH in the `sql_mode` that a Query event records."""
-_DROPPED_COLUMN: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
+_DROPPED_COLUMN: Final = ColumnDefinition(name="", type="", is_hidden=True, is_generated=True)
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT_DEFAULTS_BY_TYPE: Final = {
     **dict.fromkeys((*INTEGER_COLUMN_TYPES, "decimal", "float", "double", "bit", "year"), "0"),
@@ -57,7 +62,7 @@ _DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\
 def map_columns(
     course: SchemaHistory,
     mapped: MappedTable,
-    defined: Sequence[Definition],
+    defined: Sequence[ColumnDefinition],
     only: Collection[str] = (),
 ) -> ColumnMap:
     """Match the columns of an old table map event with the table's current columns, across the DDL
@@ -65,10 +70,11 @@ def map_columns(
 
     `mapped` is the table map, `course` holds the DDL statements, and `defined` is the current
     definition. If `only` is given, all other current columns are treated as dropped, so uncertainty
-    about them is ignored. Raises AlteredError, or InexactError for an unsupported type.
+    about them is ignored. Raises TableAlteredError, or NotReproducibleInSqlError for an unsupported
+    type.
     """
-    if course.doubts:
-        raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
+    if course.row_change_reasons:
+        raise TableAlteredError(f"{mapped.schema}.{mapped.name} {course.row_change_reasons[0]}")
     return _ColumnMatcher(course, mapped, defined, only).run()
 
 
@@ -77,7 +83,7 @@ class _ColumnMatcher:
         self,
         course: SchemaHistory,
         mapped: MappedTable,
-        defined: Sequence[Definition],
+        defined: Sequence[ColumnDefinition],
         only: Collection[str],
     ) -> None:
         self._only = only
@@ -86,48 +92,56 @@ class _ColumnMatcher:
         self._defined = defined
         self._name = f"{mapped.schema}.{mapped.name}"
         self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
-        self._changes_key = any(step.alteration.changes_key for step in course.steps)
-        self._conversions = [step for step in course.steps if step.alteration.converts]
+        self._changes_key = any(step.alteration.changes_primary_key for step in course.steps)
+        self._conversions = [step for step in course.steps if step.alteration.converts_charset]
         self._found = ColumnMap()
 
     def run(self) -> ColumnMap:
         found, logged = self._found, self._mapped.columns
         columns, order = self._find_former_column_order()
         order += (None,) * (len(logged) - len(order))
-        found.places = tuple(self._places[each.new.lower()] if each else None for each in order)
-        found.then = tuple(self._former_definition(each, at) for at, each in enumerate(order))
+        found.places = tuple(
+            self._places[each.new_name.lower()] if each else None for each in order
+        )
+        found.logged_definitions = tuple(
+            self._former_definition(each, at) for at, each in enumerate(order)
+        )
         kept = [at for at, each in enumerate(order) if each]
-        unnamed = [replace(logged[at], is_named=False) for at in kept]
+        unnamed = [replace(logged[at], has_logged_name=False) for at in kept]
         check_table_map_matches(
-            replace(self._mapped, columns=unnamed), [found.then[at] for at in kept]
+            replace(self._mapped, columns=unnamed), [found.logged_definitions[at] for at in kept]
         )
         for at, place in enumerate(found.places):
             if place is not None and (
-                widen := make_literal_converter(found.then[at], self._defined[place])
+                widen := make_literal_converter(found.logged_definitions[at], self._defined[place])
             ):
-                found.wideners[at] = widen
+                found.literal_converters[at] = widen
         for each in columns:
-            if not each.old and each.new and not self._current_definition(each).is_generated:
+            if (
+                not each.old_name
+                and each.new_name
+                and not self._current_definition(each).is_generated
+            ):
                 self._record_added_value(each)
-            elif each.old and each.new and not self._is_column_needed(each):
+            elif each.old_name and each.new_name and not self._is_column_needed(each):
                 name = self._current_definition(each).name
-                found.unknown[name] = (
+                found.unknown_value_reasons[name] = (
                     f"{self._name} was altered since: the values of column {name} are uncertain"
                 )
         return found
 
     def _is_column_needed(self, column: ColumnHistory) -> bool:
-        return column.new.lower() in (self._only or self._places)
+        return column.new_name.lower() in (self._only or self._places)
 
-    def _current_definition(self, column: ColumnHistory) -> Definition:
-        return self._defined[self._places[column.new.lower()]]
+    def _current_definition(self, column: ColumnHistory) -> ColumnDefinition:
+        return self._defined[self._places[column.new_name.lower()]]
 
-    def _make_altered_error(self, step: Step, reason: str) -> AlteredError:
-        return AlteredError(f"{self._name} {step.doubt(reason)}")
+    def _make_altered_error(self, step: LoggedDdlStatement, reason: str) -> TableAlteredError:
+        return TableAlteredError(f"{self._name} {step.describe_table_change(reason)}")
 
     def _find_former_column_order(self) -> tuple[list[ColumnHistory], ColumnOrder]:
         readings = {
-            tuple(each and each.new.lower() for each in order): (columns, order)
+            tuple(each and each.new_name.lower() for each in order): (columns, order)
             for columns, order in reversed(
                 list(self._match_columns_by_name()) or list(self._match_columns_by_type())
             )
@@ -137,16 +151,16 @@ class _ColumnMatcher:
         steps = [step for step in self._course.steps if step.alteration.columns]
         if not steps or not self._places:
             check_table_map_matches(self._mapped, self._defined)
-            raise AlteredError(
+            raise TableAlteredError(
                 f"the table {self._name} was altered by a DDL statement that is not in the log, "
                 "so its older row events cannot be decoded"
             )
         for each in trace_column_changes(steps):
-            if each.old and each.displaced_by:
-                reason = f"the log does not show where column {each.old} stood"
-                if not any(it.is_named for it in self._mapped.columns):
+            if each.old_name and each.moved_or_dropped_by:
+                reason = f"the log does not show where column {each.old_name} stood"
+                if not any(it.has_logged_name for it in self._mapped.columns):
                     reason += "; binlog_row_metadata=FULL prevents this for future changes"
-                raise self._make_altered_error(each.displaced_by, reason)
+                raise self._make_altered_error(each.moved_or_dropped_by, reason)
         raise self._make_altered_error(
             steps[-1],
             "the log does not show which columns it had before this statement changed the table",
@@ -159,12 +173,12 @@ class _ColumnMatcher:
         The names are used only if applying the later DDL to them produces exactly the current
         columns.
         """
-        logged = [each.name for each in self._mapped.columns if each.is_named]
-        for names in (logged, [each.name for each in self._course.former or ()]):
+        logged = [each.name for each in self._mapped.columns if each.has_logged_name]
+        for names in (logged, [each.name for each in self._course.initial_columns or ()]):
             columns = trace_column_changes(self._course.steps, names)
-            by_name = {each.old: each for each in columns if each.old}
+            by_name = {each.old_name: each for each in columns if each.old_name}
             if (
-                [each.new.lower() for each in columns if each.new] == list(self._places)
+                [each.new_name.lower() for each in columns if each.new_name] == list(self._places)
                 and len(by_name) == len(names) > 0
                 and self._may_have_had_columns(len(names))
                 and all(
@@ -183,14 +197,14 @@ class _ColumnMatcher:
         steps = self._course.steps
         count = sum(each.is_conditional for step in steps for each in step.alteration.columns)
         for guesses in (
-            product((True, False), repeat=count) if count <= _CONDITIONAL_CLAUSES_MAX else ()
+            product((True, False), repeat=count) if count <= _IF_EXISTS_CLAUSES_MAX else ()
         ):
             changed = trace_column_changes(steps, guesses=guesses)
-            by_name = {each.new.lower(): each for each in changed if each.new}
+            by_name = {each.new_name.lower(): each for each in changed if each.new_name}
             columns = [by_name.pop(name, ColumnHistory(name, name)) for name in self._places]
-            columns += [each for each in changed if not each.new]
-            old = [each for each in columns if each.old]
-            is_distinct = len({each.old.lower() for each in old}) == len(old)
+            columns += [each for each in changed if not each.new_name]
+            old = [each for each in columns if each.old_name]
+            is_distinct = len({each.old_name.lower() for each in old}) == len(old)
             if (
                 not by_name
                 and is_distinct
@@ -216,27 +230,31 @@ class _ColumnMatcher:
 
     def _column_fits_position(self, column: ColumnHistory, at: int) -> bool:
         logged = self._mapped.columns[at]
-        if logged.is_named:
-            return logged.name.lower() == column.old.lower()
-        if column.specs or not column.new:
+        if logged.has_logged_name:
+            return logged.name.lower() == column.old_name.lower()
+        if column.definitions_by_statement or not column.new_name:
             # Accept any logged type for a column that was redefined or dropped since, because its
             # former type is unknown.
             return True
         now = self._unmodified_column_definition(column, logged)
         if self._is_charset_converted(now):
-            return logged.type in LOGGED_AS[now.type]
-        return now.type not in LOGGED_AS or not describe_column_difference(logged, now)
+            return logged.type in BINLOG_TYPES_BY_SQL_TYPE[now.type]
+        return now.type not in BINLOG_TYPES_BY_SQL_TYPE or not describe_column_difference(
+            logged, now
+        )
 
-    def _is_charset_converted(self, now: Definition) -> bool:
+    def _is_charset_converted(self, now: ColumnDefinition) -> bool:
         return bool(self._conversions) and now.charset != "binary"
 
-    def _unmodified_column_definition(self, column: ColumnHistory, logged: Column) -> Definition:
+    def _unmodified_column_definition(
+        self, column: ColumnHistory, logged: Column
+    ) -> ColumnDefinition:
         # Take the nullability from the table map if DDL has changed the primary key, because a new
         # primary key makes its columns NOT NULL.
         now = self._current_definition(column)
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
-    def _former_definition(self, column: ColumnHistory | None, at: int) -> Definition:
+    def _former_definition(self, column: ColumnHistory | None, at: int) -> ColumnDefinition:
         logged = self._mapped.columns[at]
         if column is None:
             return replace(
@@ -245,19 +263,22 @@ class _ColumnMatcher:
                 charset="binary",
             )
         like = now = self._current_definition(column)
-        is_redefined = bool(column.specs)
+        is_redefined = bool(column.definitions_by_statement)
         if self._is_charset_converted(now):
             if now.type in STRING_COLUMN_TYPES:
                 spec = ColumnSpec(name=now.name, type=now.type, charset="utf8mb4")
-                if all(step.point < self._conversions[-1].point for step, _ in column.specs):
-                    column.specs.append((self._conversions[-1], spec))
+                if all(
+                    step.history_position < self._conversions[-1].history_position
+                    for step, _ in column.definitions_by_statement
+                ):
+                    column.definitions_by_statement.append((self._conversions[-1], spec))
             elif not is_redefined:
                 # Converting the character set keeps the numbers of ENUM and SET members.
                 return definition_from_table_map(logged, now)
-        if not column.specs:
+        if not column.definitions_by_statement:
             return self._unmodified_column_definition(column, logged)
-        if known := self._course.known.get(column.old.lower()):
-            like = as_specified(known, now)
+        if known := self._course.known_initial_columns.get(column.old_name.lower()):
+            like = definition_from_ddl(known, now)
             if logged.collation is not None:
                 like = replace(like, charset=now.charset)
             elif like.type in {"char", "varchar"} and not known.charset:
@@ -268,7 +289,7 @@ class _ColumnMatcher:
                 "float",
                 "double",
             }:
-                like = replace(like, declared=now.declared)
+                like = replace(like, declared_type=now.declared_type)
         elif logged.collation is None and now.type in {"char", "varchar"}:
             resized = correct_charset_by_width(now, logged)
             if not is_redefined or (
@@ -278,48 +299,56 @@ class _ColumnMatcher:
         then = definition_from_table_map(logged, like)
         if not now.is_generated:
             for step, reason in self._find_lossy_type_changes(column, then):
-                raise self._make_altered_error(step, f"column {column.old} {reason}")
+                raise self._make_altered_error(step, f"column {column.old_name} {reason}")
             self._record_unknown_definitions(column, then, logged, is_redefined=is_redefined)
             for step, pattern, reason in self._find_lost_value_patterns(column, then, logged):
-                refusal = str(self._make_altered_error(step, f"column {column.old} {reason}"))
+                refusal = str(self._make_altered_error(step, f"column {column.old_name} {reason}"))
                 self._found.lost_values.append((at, re.compile(pattern), refusal))
         return then
 
     def _find_lossy_type_changes(
-        self, column: ColumnHistory, then: Definition
-    ) -> Iterator[tuple[Step, str]]:
+        self, column: ColumnHistory, then: ColumnDefinition
+    ) -> Iterator[tuple[LoggedDdlStatement, str]]:
         now = self._current_definition(column)
-        for step, spec in column.specs:
-            new = now if spec is column.specs[-1][1] else as_specified(spec, now)
+        for step, spec in column.definitions_by_statement:
+            new = (
+                now
+                if spec is column.definitions_by_statement[-1][1]
+                else definition_from_ddl(spec, now)
+            )
             if spec.is_generated:
                 yield step, "was temporarily a generated column"
-            elif spec.is_numbered and (then.is_nullable or not column.old):
+            elif spec.is_auto_increment and (then.is_nullable or not column.old_name):
                 yield step, "was numbered by AUTO_INCREMENT, with values that are not in the binlog"
             elif (
                 then.type == "char" != new.type and step.statement.sql_mode & _PAD_CHAR_SQL_MODE_BIT
             ):
                 yield step, "was padded with spaces because of PAD_CHAR_TO_FULL_LENGTH"
             elif (reason := value_loss_reason(then, new)) and not (
-                column.old and is_wider_integer(then, new)
+                column.old_name and is_wider_integer(then, new)
             ):
                 yield step, reason
-        known = self._course.known.get(column.old.lower())
-        specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
+        known = self._course.known_initial_columns.get(column.old_name.lower())
+        specs = (
+            [(column.definitions_by_statement[0][0], known), *column.definitions_by_statement]
+            if known
+            else column.definitions_by_statement
+        )
         for (_, old), (step, spec) in pairwise(specs):
-            if not keeps_enum_member_numbers(old.members, spec.members):
+            if not keeps_enum_member_numbers(old.enum_or_set_members, spec.enum_or_set_members):
                 yield step, "had its members (the ENUM or SET values) removed, renamed or reordered"
 
     def _find_lost_value_patterns(
-        self, column: ColumnHistory, then: Definition, logged: Column
-    ) -> Iterator[tuple[Step, str, str]]:
+        self, column: ColumnHistory, then: ColumnDefinition, logged: Column
+    ) -> Iterator[tuple[LoggedDdlStatement, str, str]]:
         """Yield the DDL statements that may have altered only certain values of a column, such as
         the negative values of a column that became unsigned.
 
         Each statement comes with a pattern that matches the literals of those values, and with a
         reason.
         """
-        known = self._course.known.get(column.old.lower())
-        for step, spec in column.specs:
+        known = self._course.known_initial_columns.get(column.old_name.lower())
+        for step, spec in column.definitions_by_statement:
             if then.type == "binary" != spec.type and logged.collation is None and not known:
                 yield (
                     step,
@@ -331,7 +360,7 @@ class _ColumnMatcher:
                 )
             if spec.is_unsigned and not then.is_unsigned:
                 yield step, "-.*", "was made unsigned"
-            if spec.is_numbered and not (known and known.is_numbered):
+            if spec.is_auto_increment and not (known and known.is_auto_increment):
                 yield step, "0", "held 0, which AUTO_INCREMENT replaces"
             if spec.is_nullable is False and self._current_definition(column).is_nullable:
                 yield (
@@ -341,57 +370,62 @@ class _ColumnMatcher:
                 )
 
     def _record_unknown_definitions(
-        self, column: ColumnHistory, then: Definition, logged: Column, *, is_redefined: bool
+        self, column: ColumnHistory, then: ColumnDefinition, logged: Column, *, is_redefined: bool
     ) -> None:
         """Record which parts of a column's former definition, such as its signedness or character
         set, neither the table map event nor the logged DDL reveals.
         """
-        now, known = self._current_definition(column), self._course.known.get(column.old.lower())
+        now, known = (
+            self._current_definition(column),
+            self._course.known_initial_columns.get(column.old_name.lower()),
+        )
         # Examine only the column's first redefinition, because the signs and ENUM members of later
         # definitions are compared with that definition.
-        steps = [column.specs[0][0]]
-        lacking: list[Unknown] = []
+        steps = [column.definitions_by_statement[0][0]]
+        lacking: list[UnloggedColumnAttribute] = []
         if now.type in ENUM_AND_SET_TYPES:
             if not has_same_members(logged, now) or (
-                len(column.specs[0][1].members) < len(logged.members)
+                len(column.definitions_by_statement[0][1].enum_or_set_members) < len(logged.members)
             ):
-                reason = f"column {column.old} had its members removed, renamed or reordered"
+                reason = f"column {column.old_name} had its members removed, renamed or reordered"
                 raise self._make_altered_error(steps[0], reason)
-            lacking += [] if logged.members or known else [Unknown.MEMBERS]
+            lacking += [] if logged.members or known else [UnloggedColumnAttribute.MEMBERS]
         elif then.type in INTEGER_COLUMN_TYPES:
-            lacking += [] if logged.is_unsigned is not None or known else [Unknown.SIGN]
+            lacking += (
+                [] if logged.is_unsigned is not None or known else [UnloggedColumnAttribute.SIGN]
+            )
         elif (
             now.type in STRING_COLUMN_TYPES and now.charset != "binary" and logged.collation is None
         ):
             if not known or (self._ddl_specifies_charset(column) and not known.charset):
-                lacking.append(Unknown.CHARACTER_SET)
+                lacking.append(UnloggedColumnAttribute.CHARACTER_SET)
             if not known and then.type == "char" and is_redefined:
-                lacking.append(Unknown.PADDING)
-            steps = [step for step, _ in column.specs] + self._conversions
-        copying = [step for step in steps if not step.alteration.is_in_place]
+                lacking.append(UnloggedColumnAttribute.PADDING)
+            steps = [step for step, _ in column.definitions_by_statement] + self._conversions
+        copying = [step for step in steps if not step.alteration.uses_in_place_algorithm]
         for what in lacking if copying else ():
-            step = min(copying, key=lambda step: step.point)
-            reason = f"the log does not show the former {what} of column {column.old}"
+            step = min(copying, key=lambda step: step.history_position)
+            reason = f"the log does not show the former {what} of column {column.old_name}"
             self._found.unknown_definitions.append(
                 UnknownDefinition(
-                    what=what,
-                    place=self._places[column.new.lower()],
-                    then=then,
-                    step=step,
-                    refusal=str(self._make_altered_error(step, reason)),
+                    unlogged_attribute=what,
+                    current_column_index=self._places[column.new_name.lower()],
+                    assumed_old_definition=then,
+                    first_altering_step=step,
+                    refusal_message=str(self._make_altered_error(step, reason)),
                 )
             )
 
     def _ddl_specifies_charset(self, column: ColumnHistory) -> bool:
         of_table = any(step.alteration.charset for step in self._course.steps)
-        return of_table or any(spec.charset for _, spec in column.specs)
+        return of_table or any(spec.charset for _, spec in column.definitions_by_statement)
 
     def _record_added_value(self, column: ColumnHistory) -> None:
         """Record the value that existing rows got in an added column, which is its default at the
         time.
         """
-        now, (step, spec) = self._current_definition(column), column.specs[0]
-        value, is_modified = spec.default, len(column.specs) > 1
+        now, (step, spec) = self._current_definition(column), column.definitions_by_statement[0]
+        value, is_modified = spec.default, len(column.definitions_by_statement) > 1
         if value == "":
             is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
             value = _IMPLICIT_DEFAULTS_BY_TYPE.get(spec.type) if is_required else "NULL"
@@ -405,31 +439,38 @@ class _ColumnMatcher:
         elif spec.type == "timestamp" and value not in {"NULL", "0", _ZERO_TIME}:
             reason = "has a default that depends on the session's time zone"
         elif value == "NULL" and not now.is_nullable:
-            reason, step = "held NULL, which it no longer allows", column.specs[-1][0]
-        elif value == "NULL" and any(it.is_nullable is False for _, it in column.specs):
+            reason, step = (
+                "held NULL, which it no longer allows",
+                column.definitions_by_statement[-1][0],
+            )
+        elif value == "NULL" and any(
+            it.is_nullable is False for _, it in column.definitions_by_statement
+        ):
             reason = "held NULL, which it did not allow for a time"
-        elif is_modified and _default_may_be_rounded(value, as_specified(spec, now), now):
+        elif is_modified and _default_may_be_rounded(value, definition_from_ddl(spec, now), now):
             reason = "has a default that its former type may have rounded"
-        then = as_specified(spec, now) if is_modified else now
-        if value != "NULL" or any(it.is_generated or it.is_numbered for _, it in column.specs):
+        then = definition_from_ddl(spec, now) if is_modified else now
+        if value != "NULL" or any(
+            it.is_generated or it.is_auto_increment for _, it in column.definitions_by_statement
+        ):
             step, reason = next(self._find_lossy_type_changes(column, then), (step, reason))
         if reason or value is None:
-            self._found.unknown[now.name] = str(
+            self._found.unknown_value_reasons[now.name] = str(
                 self._make_altered_error(step, f"column {now.name} {reason}")
             )
         else:
-            self._found.added[now.name] = value
+            self._found.added_column_values[now.name] = value
 
 
 def _added_columns_are_last(columns: Sequence[ColumnHistory]) -> bool:
     """Tell whether a guessed column order is consistent with the table's DDL: among the columns
     that were never moved, those added by ADD COLUMN must come after all original columns.
     """
-    are_added = [not each.old for each in columns if not each.displaced_by]
+    are_added = [not each.old_name for each in columns if not each.moved_or_dropped_by]
     return are_added == sorted(are_added)
 
 
-def _default_may_be_rounded(value: str, then: Definition, now: Definition) -> bool:
+def _default_may_be_rounded(value: str, then: ColumnDefinition, now: ColumnDefinition) -> bool:
     """Tell whether a constant may have a different value in the current type than in the former
     type.
     """

@@ -36,9 +36,9 @@ def find_possible_column_orders(
 
     At most two orders are returned, which is enough to show that the order is ambiguous.
     """
-    fixed = [each for each in columns if not each.displaced_by]
-    moved = frozenset(each for each in columns if each.displaced_by and each.new)
-    dropped = [each for each in columns if not each.new]
+    fixed = [each for each in columns if not each.moved_or_dropped_by]
+    moved = frozenset(each for each in columns if each.moved_or_dropped_by and each.new_name)
+    dropped = [each for each in columns if not each.new_name]
     if len(moved) > MOVED_COLUMNS_MAX:
         return []
     states: dict[_ColumnSearchState, list[ColumnOrder]] = {(0, moved, len(dropped)): [()]}

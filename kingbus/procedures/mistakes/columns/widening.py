@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.rows.agreement import parse_enum_members
-from kingbus.rows.definitions import Definition
+from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.sessions import NULL
 
 _FRACTIONAL_TIME_TYPES: Final = frozenset({"datetime", "timestamp", "time"})
@@ -21,7 +21,9 @@ _INTEGER_AND_BIT_TYPES: Final = frozenset(
 _NUMBER_LITERAL_PATTERN: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 
 
-def make_literal_converter(then: Definition, now: Definition) -> Callable[[str], str] | None:
+def make_literal_converter(
+    then: ColumnDefinition, now: ColumnDefinition
+) -> Callable[[str], str] | None:
     """Return a function that rewrites a non-NULL literal for the new type, or None if none is
     needed.
     """
@@ -36,7 +38,7 @@ def make_literal_converter(then: Definition, now: Definition) -> Callable[[str],
     return None
 
 
-def constant_to_row_literal(constant: str, column: Definition) -> str:
+def constant_to_row_literal(constant: str, column: ColumnDefinition) -> str:
     """Convert an SQL constant to the literal that a row image would have for it.
 
     Return an empty string if only a server could do the conversion.

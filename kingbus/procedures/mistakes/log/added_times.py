@@ -21,20 +21,29 @@ def added_time_column_values(
     session whose time zone is UTC.
     """
     for column in trace_column_changes(course.steps):
-        if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
+        if (
+            column.old_name
+            or len({(it.type, sum(it.sizes)) for _, it in column.definitions_by_statement}) != 1
+        ):
             continue
-        step, spec = column.specs[0]
-        query = timeline.ddl[step.point].query
+        step, spec = column.definitions_by_statement[0]
+        query = timeline.ddl[step.history_position].query
         assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
         # Find out whether an online schema change added the column. Each row then has the time at
         # which it was copied, and not the time of the ALTER TABLE.
-        is_copied = any(map(step.statement.may_change_table, course.shadows))
-        if spec.is_stamped and spec.type in {"datetime", "timestamp"} and not is_copied:
-            moment = datetime.fromtimestamp(EventHeader.decode(query.head).timestamp, UTC)
+        is_copied = any(map(step.statement.may_change_table, course.shadow_table_names))
+        if (
+            spec.defaults_to_current_timestamp
+            and spec.type in {"datetime", "timestamp"}
+            and not is_copied
+        ):
+            moment = datetime.fromtimestamp(
+                EventHeader.decode(query.header_and_post_header).timestamp, UTC
+            )
             fraction = f"{query.microseconds:06d}"[: sum(spec.sizes)] or "0"
             text = f"'{moment:%Y-%m-%d %H:%M:%S}.{fraction}'"
             local = f"CONVERT_TZ({text}, '+00:00', {zone})"
-            yield column.new, text if spec.type == "timestamp" else local
+            yield column.new_name, text if spec.type == "timestamp" else local
         elif spec.type == "timestamp" and (spec.default or "").startswith(("'1", "'2")):
-            yield column.new, f"CONVERT_TZ({spec.default}, {zone}, '+00:00')"
+            yield column.new_name, f"CONVERT_TZ({spec.default}, {zone}, '+00:00')"

@@ -14,11 +14,11 @@ from functools import partial
 from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.rows.exact_rows import RowImage, Rows
+from kingbus.rows.exact_rows import EventRowImages, RowImage
 
-Step = tuple[RowImage, RowImage]
+RowImagePair = tuple[RowImage, RowImage]
 """The images of a row before and after one change. An image is empty if the row does not exist."""
-NumberedRowChanges = tuple[int, list[Step]]
+NumberedRowChanges = tuple[int, list[RowImagePair]]
 """A list of row changes, paired with their position in the binlog. The position is the number of
 transactions to undo that had begun by then, which allows merging these changes with those of other
 transactions.
@@ -46,7 +46,7 @@ class UndoRowChange(LaterRowChange):
     __slots__ = ()
 
 
-class LaterOutcome(IntEnum):
+class LaterRowOutcome(IntEnum):
     """How later transactions have affected a row that `kingbus recover undo` is about to
     restore.
     """
@@ -69,37 +69,37 @@ class LaterOutcome(IntEnum):
     """
 
 
-class Change(NamedTuple):
-    """The net effect of the transactions to undo on one row. `former` is the row's image before
-    those transactions, and `left` its image after them.
+class NetRowChange(NamedTuple):
+    """The net effect of the transactions to undo on one row. `before_image` is the row's image
+    before those transactions, and `after_image` its image after them.
 
     An image is empty if the row did not exist at that time.
     """
 
-    former: RowImage
-    left: RowImage
-    is_broken: bool = False
+    before_image: RowImage
+    after_image: RowImage
+    has_interleaved_change: bool = False
     """Whether another transaction changed the same values of this row between two of the
     transactions to undo, so that the row cannot be restored safely.
     """
-    is_replaced: bool = False
+    is_key_taken_over: bool = False
     """Whether another row has taken this row's primary key, in which case the undo must compare all
     columns instead of only the changed columns.
     """
-    copies: int = 1
+    duplicate_count: int = 1
     """In a table without a unique key, how many identical rows were added or removed. Each of those
-    rows gets its own `Change`.
+    rows gets its own `NetRowChange`.
     """
-    copy: int = 0
+    duplicate_index: int = 0
     """In a table without a unique key, the index of this row among the identical rows that the
     transactions to undo added or removed.
     """
-    fate: int = LaterOutcome.LEFT
-    is_tied: bool = False
+    fate: int = LaterRowOutcome.LEFT
+    is_in_key_swap_group: bool = False
     """Whether the row may belong to a group of rows that took each other's keys. Such a group must
     be undone completely or not at all.
     """
-    is_written: bool = False
+    has_other_columns_updated: bool = False
     """Whether later transactions updated columns of this row that the undo does not restore,
     perhaps based on the wrong values.
     """
@@ -110,21 +110,23 @@ def complete_after_image(before: RowImage, after: RowImage) -> RowImage:
     return [new or old for old, new in zip(before, after, strict=True)]
 
 
-def row_changes_of_event(rows: Rows) -> Iterator[Step]:
+def row_changes_of_event(rows: EventRowImages) -> Iterator[RowImagePair]:
     """Yield each row of an event before and after its change."""
     for before, after in zip_longest(rows.before, rows.after, fillvalue=RowImage()):
         yield before, complete_after_image(before, after) if before and after else after
 
 
-def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
+def merge_into_net_change(
+    change: NetRowChange, step: RowImagePair, clocks: Collection[int]
+) -> NetRowChange:
     """Merge one more change of a row into the row's net change so far, and return the new net
     change.
 
     `clocks` lists the indexes of the timestamp columns that every update sets.
     """
     before, after = step
-    former, is_broken = list(change.former), change.is_broken
-    for at, (left, found) in enumerate(zip(change.left, before, strict=True)):
+    former, is_broken = list(change.before_image), change.has_interleaved_change
+    for at, (left, found) in enumerate(zip(change.after_image, before, strict=True)):
         if found and found != left:
             if former and (former[at] == left or at in clocks):
                 # Another transaction wrote this value between two of the transactions to undo, so
@@ -134,17 +136,23 @@ def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
             # column that was added since.
             elif left:
                 is_broken = True
-    after = [new or old for new, old in zip(after, change.left, strict=False)]
-    return Change(former, after, is_broken, fate=change.fate, is_written=change.is_written)
+    after = [new or old for new, old in zip(after, change.after_image, strict=False)]
+    return NetRowChange(
+        former,
+        after,
+        is_broken,
+        fate=change.fate,
+        has_other_columns_updated=change.has_other_columns_updated,
+    )
 
 
-def compared(change: Change, clocks: Collection[int]) -> set[int]:
+def columns_to_verify(change: NetRowChange, clocks: Collection[int]) -> set[int]:
     """Return the indexes of the columns that must be unchanged since the transactions to undo, for
     the undo of this row to be safe.
     """
-    if change.is_replaced or not change.former:
-        return set(range(len(change.left)))
-    changed = {at for at, left in enumerate(change.left) if left != change.former[at]}
+    if change.is_key_taken_over or not change.before_image:
+        return set(range(len(change.after_image)))
+    changed = {at for at, left in enumerate(change.after_image) if left != change.before_image[at]}
     return changed.difference(clocks) or changed
 
 
@@ -171,7 +179,7 @@ class KeyedRowTracker:
         self._clocks = clocks
         self._has_later = False
 
-    def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
+    def iter_net_changes(self, steps: Iterable[RowImagePair]) -> Iterator[NetRowChange]:
         """Yield the net change of each row, from its first before-image to its last after-image.
         `steps` must list the individual row changes in binlog order.
         """
@@ -190,7 +198,7 @@ class KeyedRowTracker:
                     self._has_later = True
                     rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
-                take = self._record_later_change if is_later else self._take
+                take = self._record_later_change if is_later else self._record_change_to_undo
                 for step in run:
                     take(rows, step)
             rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
@@ -205,21 +213,21 @@ class KeyedRowTracker:
     def _key_of(self, image: RowImage) -> str | None:
         return "\t".join([image[at] for at in self._key]) if image else None
 
-    def _take(self, rows: sqlite3.Connection, step: Step) -> None:
+    def _record_change_to_undo(self, rows: sqlite3.Connection, step: RowImagePair) -> None:
         old, new = map(self._key_of, step)
-        change, number = Change(*step), None
+        change, number = NetRowChange(*step), None
         query = "SELECT rowid, former, latter, broken, fate, written FROM r WHERE "
         query += "now = ?" if self._has_later else "new = ?"
         if old and (known := rows.execute(query, (old,)).fetchone()):
             number, former, left, is_broken, fate, is_written = known
-            so_far = Change(
+            so_far = NetRowChange(
                 _parse_row_image(former),
                 _parse_row_image(left),
                 is_broken,
                 fate=fate,
-                is_written=is_written,
+                has_other_columns_updated=is_written,
             )
-            change = followed(so_far, step, self._clocks)
+            change = merge_into_net_change(so_far, step, self._clocks)
         if self._has_later or (new and new != old):
             # Mark any other row that is tracked under this key as conflicting, because another
             # transaction must have removed that row.
@@ -229,15 +237,15 @@ class KeyedRowTracker:
                     " WHERE new = ? AND rowid IS NOT ?",
                     (key, number),
                 )
-        images = "\t".join(change.former), "\t".join(change.left)
-        facts = change.is_broken, int(change.fate), change.is_written
+        images = "\t".join(change.before_image), "\t".join(change.after_image)
+        facts = change.has_interleaved_change, int(change.fate), change.has_other_columns_updated
         rows.execute(
             "REPLACE INTO r (rowid, old, new, now, former, latter, broken, fate, written)"
             " VALUES (?1, ?2, ?3, ?3, ?4, ?5, ?6, ?7, ?8)",
-            (number, self._key_of(change.former), new, *images, *facts),
+            (number, self._key_of(change.before_image), new, *images, *facts),
         )
 
-    def _record_later_change(self, rows: sqlite3.Connection, step: Step) -> None:
+    def _record_later_change(self, rows: sqlite3.Connection, step: RowImagePair) -> None:
         """Record how a row change by a later transaction affects the rows that the undo restores.
 
         A different row that has used a deleted row's key only temporarily does not block the undo.
@@ -250,13 +258,15 @@ class KeyedRowTracker:
             f" WHERE now {keys} OR old {keys} OR new = ?2",
             (start, end),
         ).fetchall():
-            change = Change(_parse_row_image(former), _parse_row_image(left))
-            fixed = compared(change, self._clocks).union(self._key)
-            was_left, is_left = (_row_images_agree(change.left, each, fixed) for each in step)
+            change = NetRowChange(_parse_row_image(former), _parse_row_image(left))
+            fixed = columns_to_verify(change, self._clocks).union(self._key)
+            was_left, is_left = (
+                _row_images_agree(change.after_image, each, fixed) for each in step
+            )
             if isinstance(step, UndoRowChange) and is_left and not was_left:
                 rows.execute("UPDATE r SET now = new, fate = 0 WHERE rowid = ?", (number,))
                 continue
-            if not change.left and start and old == start != end:
+            if not change.after_image and start and old == start != end:
                 self.reused = self.reused or start.replace("\t", ", ")
             if now and now == start:
                 key, is_hit = end, not is_left or end != start
@@ -267,14 +277,16 @@ class KeyedRowTracker:
             # Check whether the later change restored the row's former values, as an earlier undo
             # would.
             else:
-                key, is_hit = now, bool(old) and _row_images_agree(change.former, step[1])
+                key, is_hit = now, bool(old) and _row_images_agree(change.before_image, step[1])
             if is_hit:
-                fate = LaterOutcome.REWRITTEN if key in {None, old, new} else LaterOutcome.MOVED
+                fate = (
+                    LaterRowOutcome.REWRITTEN if key in {None, old, new} else LaterRowOutcome.MOVED
+                )
                 rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
             elif now and now == start and not isinstance(step, UndoRowChange):
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
-    def _read_net_changes(self, rows: sqlite3.Connection) -> Iterator[Change]:
+    def _read_net_changes(self, rows: sqlite3.Connection) -> Iterator[NetRowChange]:
         """Yield the net row changes that were collected in the SQLite database `rows`.
 
         If a primary key value passed from one row to another, yield a single change that replaces
@@ -288,12 +300,15 @@ class KeyedRowTracker:
             " FROM r LEFT JOIN r h ON r.old IS NOT r.new AND h.new = r.old AND NOT h.broken"
             " ORDER BY r.rowid"
         ):
-            change = partial(Change, fate=fate, is_written=bool(written))
+            change = partial(NetRowChange, fate=fate, has_other_columns_updated=bool(written))
             if is_broken or not (heir or is_heir):
                 if former != left or (is_broken and former):
                     broken = bool(is_broken)
                     yield change(
-                        _parse_row_image(former), _parse_row_image(left), broken, is_tied=broken
+                        _parse_row_image(former),
+                        _parse_row_image(left),
+                        broken,
+                        is_in_key_swap_group=broken,
                     )
                 continue
             self.is_entangled |= bool(former and left)
@@ -302,15 +317,15 @@ class KeyedRowTracker:
                 yield change(
                     _parse_row_image(former),
                     _parse_row_image(heir),
-                    is_replaced=bool(heir),
+                    is_key_taken_over=bool(heir),
                     fate=worse,
-                    is_tied=True,
+                    is_in_key_swap_group=True,
                 )
             if left and not is_heir:
-                yield change([], _parse_row_image(left), is_tied=True)
+                yield change([], _parse_row_image(left), is_in_key_swap_group=True)
 
 
-def net_changes_without_key(steps: Iterable[Step]) -> Iterator[Change]:
+def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowChange]:
     """Yield the net changes of a table without a key, as rows that were added or removed.
 
     Such a row is identified by all of its values.
@@ -322,14 +337,16 @@ def net_changes_without_key(steps: Iterable[Step]) -> Iterator[Change]:
                 if text:
                     _count_keyless_row(rows, step, added, text)
         for added, text, fate in rows.execute("SELECT added, image, fate FROM r ORDER BY rowid"):
-            sides: Step = (
+            sides: RowImagePair = (
                 ([], _parse_row_image(text)) if added > 0 else (_parse_row_image(text), [])
             )
             for copy in range(abs(added)):
-                yield Change(*sides, copies=abs(added), copy=copy, fate=fate)
+                yield NetRowChange(
+                    *sides, duplicate_count=abs(added), duplicate_index=copy, fate=fate
+                )
 
 
-def _count_keyless_row(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
+def _count_keyless_row(rows: sqlite3.Connection, step: RowImagePair, added: int, text: str) -> None:
     """Count one row image of a table without a key as added (`added` is 1) or removed (-1)."""
     digest = hashlib.sha256(text.encode()).digest()
     if not isinstance(step, LaterRowChange):
@@ -342,10 +359,14 @@ def _count_keyless_row(rows: sqlite3.Connection, step: Step, added: int, text: s
     note = "UPDATE r SET fate = ? WHERE digest = ? AND added * ? < 0"
     rows.execute(
         note,
-        (LaterOutcome.MOVED if added < 0 and step.after else LaterOutcome.REWRITTEN, digest, added),
+        (
+            LaterRowOutcome.MOVED if added < 0 and step.after else LaterRowOutcome.REWRITTEN,
+            digest,
+            added,
+        ),
     )
     if isinstance(step, UndoRowChange):
-        rows.execute(note, (LaterOutcome.LEFT, digest, -added))
+        rows.execute(note, (LaterRowOutcome.LEFT, digest, -added))
 
 
 def open_temporary_sqlite() -> sqlite3.Connection:

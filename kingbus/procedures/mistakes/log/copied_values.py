@@ -24,25 +24,29 @@ def find_computed_column_sources(
     """
     columns = trace_column_changes(course.steps)
     names = [(name, name) for name in present]
-    names += [(each.old, each.new) for each in columns if each.old]
-    names += [(spec.name, each.new) for each in columns for _, spec in each.specs]
+    names += [(each.old_name, each.new_name) for each in columns if each.old_name]
+    names += [
+        (spec.name, each.new_name) for each in columns for _, spec in each.definitions_by_statement
+    ]
     for column in columns:
-        if column.old or column.new.lower() not in present:
+        if column.old_name or column.new_name.lower() not in present:
             continue
-        step, spec = column.specs[0]
-        is_computed = spec.is_generated or (spec.default is None and not spec.is_stamped)
+        step, spec = column.definitions_by_statement[0]
+        is_computed = spec.is_generated or (
+            spec.default is None and not spec.defaults_to_current_timestamp
+        )
         if is_computed and (
             found := _COLUMN_EXPRESSION_PATTERN.search(
                 _AFTER_CLAUSE_PATTERN.sub("", step.statement.text)
             )
         ):
             for then, now in names:
-                if now != column.new and re.search(
+                if now != column.new_name and re.search(
                     rf"(?i)(?<!\w){re.escape(then)}(?!\w)", found[1]
                 ):
                     yield (
                         now.lower(),
-                        step.doubt(
-                            f"column {column.new} was computed from {then} when it was added"
+                        step.describe_table_change(
+                            f"column {column.new_name} was computed from {then} when it was added"
                         ),
                     )

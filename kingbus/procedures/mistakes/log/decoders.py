@@ -7,7 +7,7 @@ from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.procedures.mistakes.log.added_times import added_time_column_values
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.rows.column_map import ColumnMap
-from kingbus.rows.definitions import Definition
+from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.statement import Table
@@ -20,7 +20,7 @@ class RowDecoderCache:
 
     def __init__(
         self,
-        columns: Mapping[Table, Sequence[Definition]],
+        columns: Mapping[Table, Sequence[ColumnDefinition]],
         timeline: DdlTimeline | None = None,
         *,
         is_mariadb: bool,
@@ -34,13 +34,13 @@ class RowDecoderCache:
         self._is_mariadb = is_mariadb
         self._known: dict[tuple[object, ...], ExactTable] = {}
 
-    def of(
+    def decoder_for_table_map(
         self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
     ) -> ExactTable:
         """Return the cached decoder for a table map.
 
         `table` is the table's current name, and `only` is passed to `map_columns`. Raises
-        InexactError and MalformedEventError.
+        NotReproducibleInSqlError and MalformedEventError.
         """
         only = only or self.only.get(table, ())
         # Leave the event header out of the cache key, because the header differs even between equal
@@ -48,19 +48,19 @@ class RowDecoderCache:
         key = table, table_map[ROW_EVENT_BODY_OFFSET:], point, only
         if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-            mapping = self.mapping(table, table_map, point, only)
+            mapping = self.map_to_current_columns(table, table_map, point, only)
             self._known[key] = ExactTable(logged, self._columns[table], mapping)
         return self._known[key]
 
-    def mapping(
+    def map_to_current_columns(
         self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]
     ) -> ColumnMap | None:
         """Match the columns of a table map event with the table's current columns. Return None if
         the table has had no DDL since the event.
         """
         logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-        course = self.timeline.course(Table(logged.schema, logged.name), point)
+        course = self.timeline.schema_history(Table(logged.schema, logged.name), point)
         mapping = map_columns(course, logged, self._columns[table], only) if course.steps else None
-        if mapping and mapping.unknown:
-            mapping.added.update(added_time_column_values(course, self.timeline))
+        if mapping and mapping.unknown_value_reasons:
+            mapping.added_column_values.update(added_time_column_values(course, self.timeline))
         return mapping

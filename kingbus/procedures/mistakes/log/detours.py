@@ -8,15 +8,15 @@ have changed any table.
 
 from collections.abc import Iterable, Iterator
 
-from kingbus.procedures.mistakes.shapes import Catalogue
-from kingbus.statements.parser import Effect
-from kingbus.statements.reach import reach_of
+from kingbus.procedures.mistakes.shapes import SchemaReader
+from kingbus.statements.parser import StatementEffect
+from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
 
 
-class IndirectWrites:
+class IndirectWriteDetector:
     """Collects the tables and functions that later SQL statements use, to find writes through
-    views, triggers and stored functions. Call `take` in binlog order.
+    views, triggers and stored functions. Call `record_statement` in binlog order.
 
     Each name is stored with the position of its last use, counted as the number of transactions to
     undo that precede the use.
@@ -31,20 +31,20 @@ class IndirectWrites:
         self._plain: set[Table] = set()
         self._doubts: dict[str, int] = {}
 
-    def take(self, statement: Statement, turn: int) -> None:
-        if statement.effect in {Effect.NONE, Effect.ADMINISTERS}:
+    def record_statement(self, statement: Statement, turn: int) -> None:
+        if statement.effect in {StatementEffect.NONE, StatementEffect.ADMINISTERS}:
             return
-        reach = reach_of(statement)
-        if reach.is_unknown:
+        reach = find_referenced_objects(statement)
+        if reach.is_incomplete:
             self._doubts["does not show which tables it changes"] = turn
         self._called |= dict.fromkeys(reach.functions, turn)
-        self._read |= {table: turn for table in reach.sources if table not in self._plain}
+        self._read |= {table: turn for table in reach.tables_read if table not in self._plain}
         if statement.kind != DDL:
             self._written |= {table: turn for table in statement.tables if table not in self._plain}
-        elif "TEMPORARY" not in statement.options:
+        elif "TEMPORARY" not in statement.modifier_keywords:
             self._record_ddl_statement(statement)
 
-    def found(self, catalogue: Catalogue) -> Iterator[tuple[int, str]]:
+    def iter_suspect_statements(self, catalogue: SchemaReader) -> Iterator[tuple[int, str]]:
         """Yield a description of each statement that may have changed any table through a view, a
         trigger or a stored function.
 
@@ -62,8 +62,8 @@ class IndirectWrites:
                     yield turn, f"{verb} {name}, {doubt}"
 
     def _record_ddl_statement(self, statement: Statement) -> None:
-        verb, what, subject = statement.verb, statement.object, statement.subject
-        replaces = verb == "DROP" or "REPLACE" in statement.options
+        verb, what, subject = statement.verb, statement.object_kind, statement.defined_object_name
+        replaces = verb == "DROP" or "REPLACE" in statement.modifier_keywords
         if subject is not None and what == "TRIGGER":
             self._forget_triggerless_tables(statement.tables)
             # Suspect all written tables of the schema, because a statement that drops or replaces a
@@ -82,12 +82,12 @@ class IndirectWrites:
             self._forget_triggerless_tables(statement.tables)
             for uses in (self._written, self._read, self._called):
                 self._mark_objects_dropped(uses, statement.tables)
-        if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.options:
+        if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.modifier_keywords:
             self._plain.update(statement.tables)
 
     def _forget_triggerless_tables(self, tables: Iterable[Table]) -> None:
         for table in tables:
-            self._plain = {each for each in self._plain if not each.meets(table)}
+            self._plain = {each for each in self._plain if not each.may_be_same_table(table)}
 
     def _mark_objects_dropped(
         self,
@@ -96,5 +96,5 @@ class IndirectWrites:
         why: str = "which was dropped, renamed or replaced since",
     ) -> None:
         for each in gone:
-            for name in list(filter(each.meets, uses)):
+            for name in list(filter(each.may_be_same_table, uses)):
                 self._doubts[f"uses {name}, {why}"] = uses.pop(name)

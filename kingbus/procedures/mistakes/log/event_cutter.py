@@ -29,7 +29,7 @@ class EventSplitter:
         self._payload = PayloadReader()
         self._payload_left = self._crc = 0
 
-    def take(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Process the next bytes of the stream, which may end in the middle of an event."""
         outer = self._outer
         outer += data
@@ -64,7 +64,7 @@ class EventSplitter:
             at += size
         self._outer += view[at:]
 
-    def end(self) -> None:
+    def check_stream_complete(self) -> None:
         if self._outer or self._inner or self._payload_left:
             raise MalformedEventError(
                 f"the binlog data of {self.name} is truncated: it ends within an event"
@@ -78,7 +78,7 @@ class EventSplitter:
         inner = self._inner
         self._payload_left -= len(part)
         self._crc = crc32(part, self._crc)
-        for data in self._payload.unpack(part):
+        for data in self._payload.decompress_raw_bytes(part):
             inner += data
             while len(inner) >= HEADER_BYTES and len(inner) >= (size := _first_event_size(inner)):
                 self._read(_pop_leading_bytes(inner, size))

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
-from kingbus.procedures.mistakes.shapes import Catalogue, TableStructure
+from kingbus.procedures.mistakes.shapes import SchemaReader, TableStructure
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.course import trace_column_changes
 from kingbus.statements.statement import Statement, Table
@@ -33,7 +33,7 @@ def drops_no_cascading_key(timeline: DdlTimeline, point: int, parents: Collectio
     statement = timeline.ddl[point].statement
     if statement.has_unknown_tables or not statement.tables:
         return False
-    names = {name for parent in parents for name in timeline.tables.names(parent)}
+    names = {name for parent in parents for name in timeline.tables.get_all_table_names(parent)}
     if _only_rebuilds_foreign_keys(timeline, point):
         return not _may_define_cascading_key(statement, names)
     return had_no_cascading_key(timeline, statement.tables[0], point, parents)
@@ -47,9 +47,9 @@ def had_no_cascading_key(
 
     The proof needs all DDL of the table, from its CREATE TABLE up to the DDL index `point`.
     """
-    if timeline.course(child, point).former is None:
+    if timeline.schema_history(child, point).initial_columns is None:
         return False
-    names = {name for parent in parents for name in timeline.tables.names(parent)}
+    names = {name for parent in parents for name in timeline.tables.get_all_table_names(parent)}
     return not any(
         _may_define_cascading_key(each.statement, names) for each in timeline.ddl[:point]
     )
@@ -62,14 +62,15 @@ def find_replaced_tables(timeline: DdlTimeline) -> Iterator[Table]:
     """
     renames = (pair for ddl in timeline.ddl[timeline.start :] for pair in ddl.statement.renames)
     for table in dict.fromkeys(Table(new.db, new.table) for _, new in renames):
-        if timeline.course(table, timeline.start).table is None and all(
-            timeline.tables.name_at(table, at, at) for at in (timeline.start, timeline.tables.now)
+        if timeline.schema_history(table, timeline.start).table is None and all(
+            timeline.tables.get_table_name_at(table, at, at)
+            for at in (timeline.start, timeline.tables.now)
         ):
             yield table
 
 
 def may_have_had_foreign_key(
-    timeline: DdlTimeline, catalogue: Catalogue, child: Table, parent: TableStructure
+    timeline: DdlTimeline, catalogue: SchemaReader, child: Table, parent: TableStructure
 ) -> bool:
     """Tell whether `child` may have had a foreign key to `parent`.
 
@@ -83,13 +84,13 @@ def may_have_had_foreign_key(
     if child == parent.table and len(parent.key) == 1:
         # When looking for a former foreign key from a table to itself, rule out the primary key
         # column and the columns that refer to other tables. They are indexed for another reason.
-        others = [key.columns for key in parent.parents if key.parent != child]
+        others = [key.columns for key in parent.foreign_keys_to_parents if key.parent != child]
         own = {name: it for name, it in own.items() if (name,) not in (parent.key, *others)}
     return not set(own.values()).isdisjoint(theirs.values())
 
 
 def _indexed_column_types(
-    timeline: DdlTimeline, catalogue: Catalogue, table: Table
+    timeline: DdlTimeline, catalogue: SchemaReader, table: Table
 ) -> dict[str, str] | None:
     """Map each column that may have started an index to its type, or return None if that is
     unknown.
@@ -97,13 +98,15 @@ def _indexed_column_types(
     Integers must have the same size on both sides of a foreign key. All other types are treated as
     equal.
     """
-    former = timeline.former(table, timeline.start)
-    steps = timeline.course(former, timeline.start).steps if former else ()
-    if any(each.old for each in trace_column_changes(steps)) or not catalogue.is_readable(table):
+    former = timeline.former_table_name(table, timeline.start)
+    steps = timeline.schema_history(former, timeline.start).steps if former else ()
+    if any(each.old_name for each in trace_column_changes(steps)) or not catalogue.is_readable(
+        table
+    ):
         return None
     types = {
         each.name.lower(): each.type if each.type.endswith("int") else ""
-        for each in catalogue.columns(table)
+        for each in catalogue.read_column_definitions(table)
     }
     if not former or any(_DROP_INDEX_PATTERN.search(step.statement.text) for step in steps):
         return types
@@ -116,22 +119,22 @@ def foreign_keys_added_after(timeline: DdlTimeline, point: int, keys: Sequence[F
     """
 
     def is_added(key: ForeignKey) -> bool:
-        child = timeline.former(key.child, point)
+        child = timeline.former_table_name(key.child, point)
         # The child table did not exist yet at `point`, so its foreign key counts as added later.
         # That does not hold if the table has taken over an older table's name, because it may be a
         # copy of that table and its foreign keys.
         if child is None:
-            return timeline.tables.name_at(key.child, point, point) is None
+            return timeline.tables.get_table_name_at(key.child, point, point) is None
         parent = re.escape(key.parent.name)
         clause = (
             rf"(?i)\bREFERENCES\s+(\S+\.)?`?{parent}`?\s*\([^)]*\)[\w\s]*DELETE\s+(CASCADE|SET)"
         )
         return any(
             step.statement.verb == "ALTER"
-            and timeline.former(key.parent, step.point) == key.parent
+            and timeline.former_table_name(key.parent, step.history_position) == key.parent
             and "EXISTS" not in step.statement.text.upper()
             and re.search(clause, step.statement.text)
-            for step in timeline.course(child, point).steps
+            for step in timeline.schema_history(child, point).steps
         )
 
     return len({key.child for key in keys}) == len(keys) and all(map(is_added, keys))
@@ -147,7 +150,9 @@ def _only_rebuilds_foreign_keys(timeline: DdlTimeline, point: int) -> bool:
     ]
 
     def is_just_swapped(parent: Table) -> bool:
-        old = history.name_at(Table(parent.schema, f"_{parent.name}_old"), point, timeline.start)
+        old = history.get_table_name_at(
+            Table(parent.schema, f"_{parent.name}_old"), point, timeline.start
+        )
         return old == parent
 
     drops = re.findall(r"(?i)\bDROP\b", text)

@@ -10,17 +10,17 @@ from typing import NamedTuple
 from kingbus.procedures.mistakes.log.changes import row_changes_of_event
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.key_weights import Key
-from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import RowEventRun
-from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.procedures.mistakes.log.spools import RowEventGroup
+from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
 from kingbus.rows.exact_rows import RowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE
 
 
-class KeyChanger(Enum):
+class KeyChangeOrigin(Enum):
     MISTAKE = auto()
     UNDO = auto()
     """The key was changed by an earlier run of `kingbus recover undo`, for the same transactions or
@@ -37,7 +37,7 @@ class ParentKeyChange(NamedTuple):
     old: Key
     new: Key
     turn: int
-    mover: KeyChanger
+    origin: KeyChangeOrigin
     digest: bytes
     """A hash of the row's values after the change, or before the change if the row no longer has a
     key. The hash recognizes a row that later returns.
@@ -45,26 +45,33 @@ class ParentKeyChange(NamedTuple):
 
 
 def read_parent_key_changes(
-    key: ForeignKey, mistake: Mistake, later: LaterLog, decoders: RowDecoderCache
+    key: ForeignKey,
+    mistake: UnwantedTransactions,
+    later: LaterChangeCollector,
+    decoders: RowDecoderCache,
 ) -> Iterator[ParentKeyChange]:
     """Yield the changes of the key values that a foreign key refers to, oldest first.
 
-    Raises InexactError.
+    Raises NotReproducibleInSqlError.
     """
     if why := later.unread.get(key.parent):
-        raise InexactError(why)
+        raise NotReproducibleInSqlError(why)
     # Remember the positions in the DDL history at which a later ALTER TABLE leaves only the key's
     # columns decodable.
     doubtful: set[int] = set()
     for run, mover in _parent_table_row_events(key, mistake, later):
-        only = key.referenced if run.point in doubtful else ()
+        only = key.referenced_columns if run.ddl_position in doubtful else ()
         try:
-            decoder = decoders.of(key.parent, run.table_map, run.point, only)
-        except AlteredError:
-            doubtful.add(run.point)
-            decoder = decoders.of(key.parent, run.table_map, run.point, only := key.referenced)
+            decoder = decoders.decoder_for_table_map(
+                key.parent, run.table_map, run.ddl_position, only
+            )
+        except TableAlteredError:
+            doubtful.add(run.ddl_position)
+            decoder = decoders.decoder_for_table_map(
+                key.parent, run.table_map, run.ddl_position, only := key.referenced_columns
+            )
         names = [each.name.lower() for each in decoder.columns]
-        places = list(map(names.index, key.referenced))
+        places = list(map(names.index, key.referenced_columns))
         stored = [not each.is_generated for each in decoder.columns]
         for rows in decoder.decode_all(run.events):
             for before, whole in row_changes_of_event(rows):
@@ -72,7 +79,7 @@ def read_parent_key_changes(
                 if old == new:
                     continue
                 if not all(new):
-                    raise InexactError(
+                    raise NotReproducibleInSqlError(
                         "a changed key of the parent table is missing from its row event, "
                         "because binlog_row_image was not FULL"
                     )
@@ -96,8 +103,8 @@ def key_values_of_image(image: RowImage, places: Sequence[int]) -> Key:
 
 
 def _parent_table_row_events(
-    key: ForeignKey, mistake: Mistake, later: LaterLog
-) -> Iterator[tuple[RowEventRun, KeyChanger]]:
+    key: ForeignKey, mistake: UnwantedTransactions, later: LaterChangeCollector
+) -> Iterator[tuple[RowEventGroup, KeyChangeOrigin]]:
     """Yield the row events of a foreign key's parent table in binlog order. Each comes with its
     origin: a transaction to undo, an earlier undo, or any other transaction.
 
@@ -105,12 +112,12 @@ def _parent_table_row_events(
     because a delete cannot give a key value to another row.
     """
     use = mistake.uses.get(key.parent)
-    own = mistake.runs(key.parent) if use and use.kinds != {DELETE} else ()
+    own = mistake.iter_row_event_groups(key.parent) if use and use.kinds != {DELETE} else ()
     yield from heapq.merge(
-        ((run, KeyChanger.MISTAKE) for run in own),
+        ((run, KeyChangeOrigin.MISTAKE) for run in own),
         (
-            (run, KeyChanger.UNDO if run.is_undo else KeyChanger.OTHERS)
-            for run in later.runs(key.parent)
+            (run, KeyChangeOrigin.UNDO if run.is_undo else KeyChangeOrigin.OTHERS)
+            for run in later.iter_row_event_groups(key.parent)
         ),
         key=lambda each: each[0].turn,
     )

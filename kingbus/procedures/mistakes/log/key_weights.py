@@ -5,8 +5,8 @@ equal.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from kingbus.procedures.mistakes.shapes import quoted
-from kingbus.rows.definitions import Definition, QueryFunction
+from kingbus.procedures.mistakes.shapes import quote_qualified_name
+from kingbus.rows.definitions import ColumnDefinition, QueryFunction
 
 Key = tuple[str, ...]
 """The value of a key, as one SQL literal for each of the key's columns."""
@@ -21,11 +21,11 @@ class KeyNormalizer:
     For CHAR and VARCHAR columns, the server is queried for the collation weights.
     """
 
-    def __init__(self, columns: Sequence[Definition], ask: QueryFunction) -> None:
+    def __init__(self, columns: Sequence[ColumnDefinition], ask: QueryFunction) -> None:
         self._columns = columns
         self._ask = ask
 
-    def of(self, keys: Iterable[Key]) -> dict[Key, str]:
+    def normalize_keys(self, keys: Iterable[Key]) -> dict[Key, str]:
         """Map each key to a string that is the same for all keys that the server considers equal.
 
         In a few collations, different keys also share a string, which can only cause a needless
@@ -37,7 +37,7 @@ class KeyNormalizer:
         return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
 
     def _normalize_column_values(
-        self, column: Definition, literals: Sequence[str]
+        self, column: ColumnDefinition, literals: Sequence[str]
     ) -> Iterable[str]:
         if column.type in {"char", "varchar"}:
             return self._query_collation_weights(column, literals)
@@ -46,7 +46,7 @@ class KeyNormalizer:
         return literals
 
     def _query_collation_weights(
-        self, column: Definition, literals: Sequence[str]
+        self, column: ColumnDefinition, literals: Sequence[str]
     ) -> Iterator[str]:
         # Strip trailing spaces, because a VARCHAR with trailing spaces can refer to a CHAR through
         # a foreign key even without PAD SPACE.
@@ -76,12 +76,15 @@ def _without_trailing_zeros(literal: str) -> str:
     return f"{whole}.{fraction.rstrip('0')}"
 
 
-def _weight_string_sql(text: str, column: Definition) -> str:
+def _weight_string_sql(text: str, column: ColumnDefinition) -> str:
     # Use only level 1 in MariaDB's accent-insensitive, case-sensitive collations, because their
     # case level also encodes accents.
     level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
     return f"WEIGHT_STRING({text}{level})"
 
 
-def _collated_literal_sql(literal: str, column: Definition) -> str:
-    return f"CONVERT({literal} USING {quoted(column.charset)}) COLLATE {quoted(column.collation)}"
+def _collated_literal_sql(literal: str, column: ColumnDefinition) -> str:
+    return (
+        f"CONVERT({literal} USING {quote_qualified_name(column.charset)}) "
+        f"COLLATE {quote_qualified_name(column.collation)}"
+    )

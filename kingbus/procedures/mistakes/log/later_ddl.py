@@ -8,38 +8,38 @@ from typing import NamedTuple
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, HEADER_BYTES, EventHeader
 from kingbus.procedures.mistakes.log.found import FoundTransaction
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.statements.query_events import Query
-from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
+from kingbus.statements.query_events import QueryEvent
+from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Statement, parse_query_event
 
 
 class LoggedDdl(NamedTuple):
     """A DDL statement, with the GTID event of its transaction and its own query event."""
 
-    found: FoundTransaction
+    transaction: FoundTransaction
     gtid_event: bytes
     statement: Statement
-    query: Query | None
+    query: QueryEvent | None
     """The statement's query event, or None if the definition came from a server instead of the
     log.
     """
 
     @property
     def gtid(self) -> str:
-        return str(self.found["gtid"])
+        return str(self.transaction["gtid"])
 
     @property
     def header(self) -> EventHeader:
         """The header of the statement's event, whose timestamp is the statement's start time."""
         assert self.query is not None
-        return EventHeader.decode(self.query.head)
+        return EventHeader.decode(self.query.header_and_post_header)
 
     @property
-    def ended(self) -> int:
+    def end_timestamp(self) -> int:
         """The Unix time at which the statement ended. A search result may show the start time
         instead.
         """
         assert self.query is not None
-        head = self.query.head
+        head = self.query.header_and_post_header
         seconds = int.from_bytes(head[HEADER_BYTES + 4 : HEADER_BYTES + 8], "little", signed=True)
         return self.header.timestamp + seconds
 
@@ -55,11 +55,13 @@ class DdlStatementReader(TransactionReader):
         self._found = {hit["gtid"]: hit for hit in found}
         self._first_events: dict[str, bytes] = {}
 
-    def _read(self, event: bytes) -> None:
+    def _handle_event(self, event: bytes) -> None:
         first = self._first_events.setdefault(self.gtid, event)
-        if event[EVENT_TYPE_OFFSET] not in QUERIES:
+        if event[EVENT_TYPE_OFFSET] not in QUERY_EVENT_TYPES:
             return
-        if (statement := statement_of(event)).kind == DDL and not statement.is_unfinished:
+        if (
+            statement := parse_query_event(event)
+        ).kind == DDL and not statement.is_uncommitted_alter:
             self.logged.append(
-                LoggedDdl(self._found[self.gtid], first, statement, Query.decode(event))
+                LoggedDdl(self._found[self.gtid], first, statement, QueryEvent.decode(event))
             )

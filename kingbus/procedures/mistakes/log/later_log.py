@@ -11,22 +11,22 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.detours import IndirectWrites
+from kingbus.procedures.mistakes.errors import UndoRefusedError
+from kingbus.procedures.mistakes.log.detours import IndirectWriteDetector
 from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
-from kingbus.procedures.mistakes.log.mistakes import Mistake
-from kingbus.procedures.mistakes.log.spools import RowEventRun
-from kingbus.procedures.mistakes.shapes import Catalogue
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.procedures.mistakes.log.spools import RowEventGroup
+from kingbus.procedures.mistakes.shapes import SchemaReader
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import (
     DDL,
     INSERT,
-    QUERIES,
+    QUERY_EVENT_TYPES,
     Statement,
     Table,
     is_begin,
-    statement_of,
+    parse_query_event,
 )
 from kingbus.texts import escape_and_truncate
 
@@ -39,7 +39,7 @@ _GTID_EVENT_TYPES: Final = frozenset(
 )
 
 
-class LaterLog:
+class LaterChangeCollector:
     """Collects the row changes that other transactions made to the affected tables after the first
     transaction to undo.
 
@@ -47,7 +47,7 @@ class LaterLog:
     only cause additional refusals.
     """
 
-    def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
+    def __init__(self, mistake: UnwantedTransactions, keys: Iterable[ForeignKey]) -> None:
         """Decide which tables' later changes to collect: the tables that the transactions to undo
         (`mistake`) changed, and their parent tables through the foreign keys `keys`.
         """
@@ -58,7 +58,7 @@ class LaterLog:
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
                 self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
-        self.cutter = EventSplitter(self._read, "the later log")
+        self.cutter = EventSplitter(self._handle_event, "the later log")
         self.is_whole = False
         """Whether all transactions that the server has logged since the transactions to undo were
         read from the relay.
@@ -73,18 +73,18 @@ class LaterLog:
         # `kingbus recover undo`.
         self._borders = [self._begun]
         self._ends: dict[Table, int] = {}
-        self._detours = IndirectWrites()
+        self._detours = IndirectWriteDetector()
         self._turn = 1
         self._is_mistake = False
         self._timeline = mistake.timeline
         self._point = self._timeline.start
 
     @property
-    def names(self) -> set[Table]:
+    def all_table_names(self) -> set[Table]:
         """The current and all former names of the tables whose later changes are collected, since
         the binlog refers to a renamed table by its old name.
         """
-        return {*self.tables}.union(*map(self._timeline.tables.names, self.tables))
+        return {*self.tables}.union(*map(self._timeline.tables.get_all_table_names, self.tables))
 
     @property
     def proves_no_earlier_undo(self) -> bool:
@@ -94,27 +94,27 @@ class LaterLog:
         """
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
-    def check_indirect_writes(self, catalogue: Catalogue) -> None:
+    def check_indirect_writes(self, catalogue: SchemaReader) -> None:
         """Record in `unread` the tables that later statements may have changed through views,
         triggers or stored functions. Call this method after the binlog has been read.
         """
-        for turn, text in self._detours.found(catalogue):
+        for turn, text in self._detours.iter_suspect_statements(catalogue):
             for table, since in self.tables.items():
                 if since <= turn:
                     self.unread.setdefault(
                         table, f"a logged statement {escape_and_truncate(text, 400)}"
                     )
 
-    def has_rows_of(self, table: Table) -> bool:
+    def has_changes_of_table(self, table: Table) -> bool:
         return table in self._ends
 
-    def runs(self, table: Table) -> Iterator[RowEventRun]:
+    def iter_row_event_groups(self, table: Table) -> Iterator[RowEventGroup]:
         last = self._ends.get(table, 0)
         for number, (start, end) in enumerate(pairwise([*self._borders, last])):
-            for run in self._spool.runs(table, start, min(end, last)):
+            for run in self._spool.iter_row_event_groups(table, start, min(end, last)):
                 yield run._replace(is_undo=True) if number % 2 else run
 
-    def _read(self, event: bytes) -> None:
+    def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ in _GTID_EVENT_TYPES:
             self._is_mistake = event in self._mistake.turns
@@ -127,11 +127,15 @@ class LaterLog:
             self._spool.record_table_map(event)
         elif type_ in ROW_EVENTS:
             mapped = self._spool.table_map_of_row_event(event)
-            if mapped and mapped.is_present and self._is_table_watched(table := mapped.table):
-                self._spool.add(event, self._turn)
+            if (
+                mapped
+                and mapped.table_still_exists
+                and self._is_table_watched(table := mapped.table)
+            ):
+                self._spool.add_row_event(event, self._turn)
                 self._ends[table] = self._spool.size
-        elif type_ in QUERIES and not is_begin(event):
-            self._read_statement(statement_of(event))
+        elif type_ in QUERY_EVENT_TYPES and not is_begin(event):
+            self._read_statement(parse_query_event(event))
 
     def _advance_ddl_position(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
@@ -139,23 +143,28 @@ class LaterLog:
         # the earlier search found. A search orders the transactions of different servers by their
         # clocks, which may be wrong.
         if self._is_mistake and self._point != self._mistake.points[self._turn]:
-            raise RefusedError(
+            raise UndoRefusedError(
                 "the transactions to undo come from several servers, and the order of these "
                 "transactions and the DDL among them is not certain",
                 hint="undo the transactions of one source server at a time, starting with "
                 "the newest transactions",
             )
-        self._spool.begin(self._point)
+        self._spool.begin_transaction(self._point)
 
     def _is_table_watched(self, table: Table) -> bool:
         return self.tables.get(table, self._turn + 1) <= self._turn
 
     def _read_statement(self, statement: Statement) -> None:
-        if (statement.verb, statement.label) == ("SAVEPOINT", UNDO_SAVEPOINT_NAME):
+        if (statement.verb, statement.savepoint_name_or_xa_id) == (
+            "SAVEPOINT",
+            UNDO_SAVEPOINT_NAME,
+        ):
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
-        self._detours.take(statement, self._turn)
+        self._detours.record_statement(statement, self._turn)
         if statement.kind not in {"", DDL} or statement.has_unknown_tables:
             for table in filter(self._is_table_watched, self.tables):
-                if statement.may_change_table(self._timeline.former(table, self._point) or table):
+                if statement.may_change_table(
+                    self._timeline.former_table_name(table, self._point) or table
+                ):
                     self.unread[table] = "they were logged as statements"

@@ -33,14 +33,14 @@ _RawValuesByColumn: TypeAlias = Mapping[int, bytes | None]
 
 
 @dataclass(slots=True)
-class _Transaction:
+class _TransactionUpdateStats:
     rows: int = 0
     columns: set[str] = field(default_factory=set)
-    watched: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
+    rows_by_altered_column: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
     """For each column that DDL has recently changed, the rows in which this transaction has updated
     the column.
     """
-    has_other_purpose: bool = False
+    updates_unaltered_columns: bool = False
     is_undo: bool = False
 
 
@@ -69,7 +69,7 @@ class LaterUpdateClassifier(TransactionReader):
         self._watched = set(watched)
         self._names_of = names_of
         self._is_mariadb = is_mariadb
-        self._current = _Transaction()
+        self._current = _TransactionUpdateStats()
         self._changed_rows: dict[str, set[int]] = defaultdict(set)
         # This dictionary maps the hash of a row's current values to the row's first hash, which
         # identifies the row across updates.
@@ -82,25 +82,25 @@ class LaterUpdateClassifier(TransactionReader):
         """
         return bool(self.backfill if self._watched else self.bulk)
 
-    def end(self) -> None:
+    def end_transaction(self) -> None:
         """Finish reading a transaction, and record whether it looks like a backfill or a bulk
         update. Transactions written by `kingbus recover undo` are ignored.
         """
-        super().end()
-        current, self._current = self._current, _Transaction()
+        super().end_transaction()
+        current, self._current = self._current, _TransactionUpdateStats()
         if current.is_undo:
             return
-        for name, rows in current.watched.items():
+        for name, rows in current.rows_by_altered_column.items():
             self._changed_rows[name] |= rows
             if len(rows) > 1 or len(self._changed_rows[name]) >= BULK_UPDATE_ROWS_MIN:
-                self.backfill = self.backfill or (self.gtid, sorted(current.watched))
-        if current.watched and not current.has_other_purpose:
-            self.single = self.single or (self.gtid, sorted(current.watched))
+                self.backfill = self.backfill or (self.gtid, sorted(current.rows_by_altered_column))
+        if current.rows_by_altered_column and not current.updates_unaltered_columns:
+            self.single = self.single or (self.gtid, sorted(current.rows_by_altered_column))
         if current.rows >= BULK_UPDATE_ROWS_MIN:
             self.bulk = self.bulk or (self.gtid, sorted(current.columns - {""}))
 
     def _read_statement(self, statement: Statement) -> None:
-        self._current.is_undo |= (statement.verb, statement.label) == (
+        self._current.is_undo |= (statement.verb, statement.savepoint_name_or_xa_id) == (
             "SAVEPOINT",
             UNDO_SAVEPOINT_NAME,
         )
@@ -108,7 +108,8 @@ class LaterUpdateClassifier(TransactionReader):
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         current = self._current
         is_clear = current.rows >= BULK_UPDATE_ROWS_MIN and (
-            not self._watched or any(len(rows) > 1 for rows in current.watched.values())
+            not self._watched
+            or any(len(rows) > 1 for rows in current.rows_by_altered_column.values())
         )
         if is_clear or ROW_EVENTS[event[EVENT_TYPE_OFFSET]] != UPDATE:
             return
@@ -131,7 +132,7 @@ class LaterUpdateClassifier(TransactionReader):
         watched = self._watched & columns if names else self._watched
         current.rows += 1
         current.columns |= columns
-        current.has_other_purpose |= any(
+        current.updates_unaltered_columns |= any(
             names.get(at) not in self._watched
             and mapped.columns[at].type not in TIME_TYPES
             # Ignore a column that increases by one, because it is probably a version counter or a
@@ -146,7 +147,7 @@ class LaterUpdateClassifier(TransactionReader):
             row = self._identities.pop(old, old)
             self._identities[hash(tuple({**before, **after}.values()))] = row
             for name in watched:
-                current.watched[name].add(row)
+                current.rows_by_altered_column[name].add(row)
 
 
 def _little_endian_integer(value: bytes | None) -> int:

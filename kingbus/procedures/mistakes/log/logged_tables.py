@@ -10,14 +10,14 @@ from operator import itemgetter
 from typing import Final
 
 from kingbus.procedures.mistakes.columns.widening import constant_to_row_literal
-from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.changes import (
-    Change,
     KeyedRowTracker,
-    LaterOutcome,
     LaterRowChange,
+    LaterRowOutcome,
+    NetRowChange,
     NumberedRowChanges,
-    Step,
+    RowImagePair,
     UndoRowChange,
     complete_after_image,
     net_changes_without_key,
@@ -26,15 +26,15 @@ from kingbus.procedures.mistakes.log.copied_values import find_computed_column_s
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.key_moves import read_parent_key_changes
 from kingbus.procedures.mistakes.log.key_weights import KeyNormalizer
-from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.new_rows import InsertedRowTracker
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeyTracker
-from kingbus.procedures.mistakes.log.spools import RowEventRun, group_by_table_map
+from kingbus.procedures.mistakes.log.spools import RowEventGroup, group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import QueryFunction
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.exact_rows import RowImage
 from kingbus.rows.sessions import NULL
 from kingbus.statements.statement import DELETE, INSERT, Table
@@ -50,13 +50,13 @@ class TableChangeDecoder:
     """Decodes the row events that the transactions to undo, and later transactions, have logged for
     one table.
 
-    The methods raise RefusedError, InexactError and MalformedEventError.
+    The methods raise UndoRefusedError, NotReproducibleInSqlError and MalformedEventError.
     """
 
     def __init__(
         self,
-        mistake: Mistake,
-        later: LaterLog,
+        mistake: UnwantedTransactions,
+        later: LaterChangeCollector,
         shape: TableStructure,
         decoders: RowDecoderCache,
         ask: QueryFunction,
@@ -71,15 +71,20 @@ class TableChangeDecoder:
         self._mistake = mistake
         self._later = later
         self._decoders = decoders
-        oldest = next(mistake.runs(shape.table))
-        first = self._oldest = decoders.of(shape.table, oldest.table_map, oldest.point)
+        oldest = next(mistake.iter_row_event_groups(shape.table))
+        first = self._oldest = decoders.decoder_for_table_map(
+            shape.table, oldest.table_map, oldest.ddl_position
+        )
         every = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
         watched = [
             key
-            for key in shape.parents
-            if later.has_rows_of(key.parent) or key.parent in later.unread
+            for key in shape.foreign_keys_to_parents
+            if later.has_changes_of_table(key.parent) or key.parent in later.unread
         ]
-        needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
+        needed = {
+            *shape.key,
+            *(name for key in shape.foreign_keys_from_children for name in key.referenced_columns),
+        }
         needed.update(name for key in watched for name in key.columns)
         self._width = len(every)
         self._kept = [
@@ -95,7 +100,9 @@ class TableChangeDecoder:
         """The indexes of the columns that ALTER TABLE added after the first transaction to undo.
         Row images from before that ALTER TABLE have no values for these columns.
         """
-        self.course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
+        self.course = mistake.timeline.schema_history(
+            self.use.names_by_ddl_position[oldest.ddl_position], oldest.ddl_position
+        )
         self.is_migrated = self.course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
         self.key = [self.places[name] for name in shape.key]
@@ -115,18 +122,20 @@ class TableChangeDecoder:
         """The indexes of the columns that identify a row in a report."""
         self.new_rows = InsertedRowTracker(self.key, self.named, limit)
         """Tracks the rows that other transactions inserted into the table after the transactions to
-        undo. The result is complete once `changes` has run, or once `frees_keys_later` has returned
-        False.
+        undo. The result is complete once `iter_net_changes` has run, or once
+        `has_later_delete_or_key_change` has returned False.
         """
         self.clocks = {at for at, each in enumerate(self.columns) if _is_updated_at_column(each)}
         self.clocks -= set(self.key)
         self.rows = KeyedRowTracker(self.key, self.clocks)
         self.updated: dict[str, bool] = {}
         """The columns that the transactions to undo updated and that a child table's foreign key
-        refers to. Each maps to whether an update set the column to NULL. The method `changes` fills
-        this dictionary.
+        refers to. Each maps to whether an update set the column to NULL. The method
+        `iter_net_changes` fills this dictionary.
         """
-        self._referenced = {name for key in shape.children for name in key.referenced}
+        self._referenced = {
+            name for key in shape.foreign_keys_from_children for name in key.referenced_columns
+        }
         self.parents: list[ParentKeyTracker] = []
         """One tracker for each foreign key whose parent table was changed after the transactions to
         undo. A tracker detects whether a referenced key now belongs to a different parent row.
@@ -142,7 +151,7 @@ class TableChangeDecoder:
             )
 
     @property
-    def unread(self) -> dict[Table, str]:
+    def unreadable_table_reasons(self) -> dict[Table, str]:
         """Map this table and its parent tables to the reason why their later changes could not be
         read from the binlog. Tables that were read completely are omitted.
         """
@@ -150,16 +159,16 @@ class TableChangeDecoder:
         reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
         return {table: why for table, why in reasons if why}
 
-    def default(self, at: int) -> str:
+    def added_column_value(self, at: int) -> str:
         """Return the value that existing rows got when the column at index `at` was added."""
         if self.columns[at].is_generated and at not in self.key:
             return NULL
-        return self._oldest.default(self._kept[at])
+        return self._oldest.added_column_value_sql(self._kept[at])
 
     def _default_as_row_literal(self, at: int) -> str:
-        table, constant = self.shape.table, self.default(at)
+        table, constant = self.shape.table, self.added_column_value(at)
         literal = constant_to_row_literal(constant, self.shape.columns[self._kept[at]])
-        if not literal and self._later.has_rows_of(table):
+        if not literal and self._later.has_changes_of_table(table):
             self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
         return literal or constant
 
@@ -168,51 +177,51 @@ class TableChangeDecoder:
         a dictionary from column name to SQL literal.
         """
         names = [column.name for column in self.columns]
-        changes = self.changes(lambda _: None)
-        return (dict(zip(names, it.former, strict=True)) for it in changes if it.former)
+        changes = self.iter_net_changes(lambda _: None)
+        return (dict(zip(names, it.before_image, strict=True)) for it in changes if it.before_image)
 
-    def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
+    def iter_net_changes(self, advance: Callable[[int], None]) -> Iterator[NetRowChange]:
         """Yield the net change of each row, and call `advance` with the number of bytes decoded."""
         steps = self._merge_all_row_changes(advance)
-        if self._later.has_rows_of(self.shape.table):
-            steps = self.new_rows.watch(steps)
+        if self._later.has_changes_of_table(self.shape.table):
+            steps = self.new_rows.track_inserts(steps)
         is_plain = len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT})
         if not self.key:
             changes = net_changes_without_key(steps)
-        elif is_plain and not self._later.has_rows_of(self.shape.table):
+        elif is_plain and not self._later.has_changes_of_table(self.shape.table):
             # A single transaction that only inserts or only deletes cannot change a row twice, so
             # each row change is already a net change.
-            changes = (Change(*step) for step in steps)
+            changes = (NetRowChange(*step) for step in steps)
         else:
-            changes = self.rows.changes(steps)
+            changes = self.rows.iter_net_changes(steps)
         for each in changes:
-            if each.is_replaced or not (each.former and each.left):
-                self._require_full_row_image(each.former, self.added)
-                self._require_full_row_image(each.left, self.added)
-            if self.is_migrated and not each.fate and NULL in each.former:
+            if each.is_key_taken_over or not (each.before_image and each.after_image):
+                self._require_full_row_image(each.before_image, self.added)
+                self._require_full_row_image(each.after_image, self.added)
+            if self.is_migrated and not each.fate and NULL in each.before_image:
                 self._check_restored_nulls(each)
             if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
-                yield each._replace(fate=LaterOutcome.ADOPTED)
+                yield each._replace(fate=LaterRowOutcome.ADOPTED)
             else:
                 yield each
 
-    def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+    def iter_row_changes(self, advance: Callable[[int], None]) -> Iterator[RowImagePair]:
         """Iterate over the before-image and after-image of every row change that the transactions
         to undo made in this table, oldest first.
         """
         return chain.from_iterable(steps for _, steps in self._decode_mistake_changes(advance))
 
-    def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
+    def has_later_delete_or_key_change(self, advance: Callable[[int], None]) -> bool:
         """Tell whether a later transaction has deleted a row of the table or changed a row's
         key.
         """
         steps = chain.from_iterable(steps for _, steps in self._decode_later_changes(advance))
         return any(
             before and (not after or any(before[at] != after[at] for at in self.key))
-            for before, after in self.new_rows.watch(steps)
+            for before, after in self.new_rows.track_inserts(steps)
         )
 
-    def _merge_all_row_changes(self, advance: Callable[[int], None]) -> Iterator[Step]:
+    def _merge_all_row_changes(self, advance: Callable[[int], None]) -> Iterator[RowImagePair]:
         """Merge the row changes of the transactions to undo and of all other transactions, in
         binlog order.
         """
@@ -226,8 +235,10 @@ class TableChangeDecoder:
     def _decode_mistake_changes(
         self, advance: Callable[[int], None]
     ) -> Iterator[NumberedRowChanges]:
-        for runs in group_by_table_map(self._mistake.runs(self.shape.table)):
-            decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
+        for runs in group_by_table_map(self._mistake.iter_row_event_groups(self.shape.table)):
+            decoder = self._decoders.decoder_for_table_map(
+                self.shape.table, runs[0].table_map, runs[0].ddl_position
+            )
             added = [at for at in self.added if self._kept[at] in decoder.added]
             turns: list[NumberedRowChanges] = []
             for run, before, after in self._decode_row_images(runs):
@@ -239,15 +250,15 @@ class TableChangeDecoder:
                     self._require_full_row_image((before or after or [[""]])[0], added)
                     turns.append((run.turn, list(zip_longest(before, after, fillvalue=RowImage()))))
             for each in self.parents:
-                each.note(turns)
+                each.record_child_changes(turns)
             yield from turns
             advance(sum(run.size for run in runs))
 
     def _decode_later_changes(self, advance: Callable[[int], None]) -> Iterator[NumberedRowChanges]:
-        for runs in group_by_table_map(self._later.runs(self.shape.table)):
+        for runs in group_by_table_map(self._later.iter_row_event_groups(self.shape.table)):
             try:
                 events = list(self._decode_row_images(runs))
-            except InexactError as error:
+            except NotReproducibleInSqlError as error:
                 self._later.unread[self.shape.table] = str(error)
                 events = []
             for run, before, after in events:
@@ -255,8 +266,8 @@ class TableChangeDecoder:
             advance(sum(run.size for run in runs))
 
     def _row_changes_of_later_event(
-        self, run: RowEventRun, *sides: list[RowImage]
-    ) -> Iterator[Step]:
+        self, run: RowEventGroup, *sides: list[RowImage]
+    ) -> Iterator[RowImagePair]:
         """Yield the row changes of a row event that is not being undone.
 
         Only the key columns must be present in its row images. If they are missing, the table's
@@ -273,12 +284,14 @@ class TableChangeDecoder:
                 yield step(before, after)
 
     def _decode_row_images(
-        self, runs: Sequence[RowEventRun]
-    ) -> Iterator[tuple[RowEventRun, list[RowImage], list[RowImage]]]:
+        self, runs: Sequence[RowEventGroup]
+    ) -> Iterator[tuple[RowEventGroup, list[RowImage], list[RowImage]]]:
         """Decode groups of row events, and yield the before-images and after-images of each event.
         All groups must have the same table map event.
         """
-        decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
+        decoder = self._decoders.decoder_for_table_map(
+            self.shape.table, runs[0].table_map, runs[0].ddl_position
+        )
         lacking = [at for at in self._filled if self._kept[at] in decoder.added]
         decoded = decoder.decode_all([event for run in runs for event in run.events])
         owners = (each for each in runs for _ in each.events)
@@ -292,7 +305,7 @@ class TableChangeDecoder:
                     image[at] = self._filled[at]
             yield run, before, after
 
-    def _complete_update_images(self, before: RowImage, after: RowImage) -> Step:
+    def _complete_update_images(self, before: RowImage, after: RowImage) -> RowImagePair:
         if "" in before or "" in after:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
@@ -303,7 +316,7 @@ class TableChangeDecoder:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
 
-    def _check_computed_columns(self, updates: Sequence[Step], *, lost: bool) -> None:
+    def _check_computed_columns(self, updates: Sequence[RowImagePair], *, lost: bool) -> None:
         """Refuse the undo if these updates changed a column from which DDL may have computed
         another.
 
@@ -312,17 +325,19 @@ class TableChangeDecoder:
         for name, doubt in self._sources.items():
             at = self.places.get(name)
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
-                raise RefusedError(f"{self.shape.table} {doubt}")
+                raise UndoRefusedError(f"{self.shape.table} {doubt}")
 
-    def _check_restored_nulls(self, change: Change) -> None:
+    def _check_restored_nulls(self, change: NetRowChange) -> None:
         """Refuse to restore NULL into a column that is now NOT NULL.
 
         A server would silently turn some of these NULLs into a time or a number.
         """
         for at, column in enumerate(self.columns):
-            is_put_back = change.former[at] == NULL and change.left[at : at + 1] != [NULL]
+            is_put_back = change.before_image[at] == NULL and change.after_image[at : at + 1] != [
+                NULL
+            ]
             if is_put_back and not column.is_nullable:
-                raise RefusedError(
+                raise UndoRefusedError(
                     f"the table {self.shape.table} was altered since the transactions ran: a row "
                     f"to restore had NULL in column {column.name}, which it no longer allows"
                 )
@@ -333,8 +348,8 @@ class TableChangeDecoder:
                 if not value and at not in added:
                     raise self._missing_value_error(at)
 
-    def _missing_value_error(self, at: int) -> RefusedError:
-        return RefusedError(
+    def _missing_value_error(self, at: int) -> UndoRefusedError:
+        return UndoRefusedError(
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"
         )

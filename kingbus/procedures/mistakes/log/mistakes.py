@@ -10,14 +10,21 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.table_map import ROW_EVENT_BODY_OFFSET
-from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
-from kingbus.procedures.mistakes.log.spools import RowEventRun, RowEventSpool
+from kingbus.procedures.mistakes.errors import NoRowImagesError, UndoRefusedError
+from kingbus.procedures.mistakes.log.spools import RowEventGroup, RowEventSpool
 from kingbus.procedures.mistakes.log.timeline import DdlTimeline
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.course import SchemaHistory
-from kingbus.statements.parser import Effect
-from kingbus.statements.statement import DDL, QUERIES, Statement, Table, is_begin, statement_of
+from kingbus.statements.parser import StatementEffect
+from kingbus.statements.statement import (
+    DDL,
+    QUERY_EVENT_TYPES,
+    Statement,
+    Table,
+    is_begin,
+    parse_query_event,
+)
 from kingbus.texts import escape_and_truncate
 
 _NO_FOREIGN_KEY_CHECKS_FLAG: Final = 2
@@ -35,29 +42,29 @@ class TableChanges:
 
     gtids: list[str] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
-    cascading: set[str] = field(default_factory=set)
+    cascading_kinds: set[str] = field(default_factory=set)
     """The kinds of changes that may have cascaded through foreign keys without being logged."""
     turn: int = 0
     """The number, counted from 1, of the first transaction to undo that changed this table."""
-    names: dict[int, Table] = field(default_factory=dict)
+    names_by_ddl_position: dict[int, Table] = field(default_factory=dict)
     """The names that the table had when the transactions to undo changed it, keyed by the number of
     DDL statements before the change.
     """
-    start: int = 0
-    end: int = 0
-    """The table's row events lie between the offsets `start` and `end` in the temporary file of row
-    events.
+    start_offset: int = 0
+    end_offset: int = 0
+    """The table's row events lie between the offsets `start_offset` and `end_offset` in the
+    temporary file of row events.
     """
 
     @property
-    def point(self) -> int:
-        return min(self.names, default=0)
+    def first_ddl_position(self) -> int:
+        return min(self.names_by_ddl_position, default=0)
 
 
-class Mistake(TransactionReader):
+class UnwantedTransactions(TransactionReader):
     """Reads the transactions to undo, oldest first, and stores their row events in a file.
 
-    The methods raise RefusedError and MalformedEventError.
+    The methods raise UndoRefusedError and MalformedEventError.
     """
 
     def __init__(self, file: IO[bytes], timeline: DdlTimeline | None = None) -> None:
@@ -80,45 +87,47 @@ class Mistake(TransactionReader):
         self._savepoints: dict[str, int] = {}
         self._turn = 0
 
-    def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        super().begin(gtid, has_checksums=has_checksums)
+    def begin_transaction(self, gtid: str, *, has_checksums: bool) -> None:
+        super().begin_transaction(gtid, has_checksums=has_checksums)
         self._savepoints = {}
         self._turn += 1
         self.points.append(self.timeline.own_points.get(gtid, self.points[-1]))
-        self.spool.begin(self.points[-1])
+        self.spool.begin_transaction(self.points[-1])
 
-    def course(self, table: Table) -> SchemaHistory:
+    def schema_history(self, table: Table) -> SchemaHistory:
         """Return the DDL history of a table, starting at the first transaction to undo that changed
         the table.
         """
         use = self.uses[table]
-        return self.timeline.course(use.names[use.point], use.point)
+        return self.timeline.schema_history(
+            use.names_by_ddl_position[use.first_ddl_position], use.first_ddl_position
+        )
 
-    def runs(self, table: Table) -> Iterator[RowEventRun]:
+    def iter_row_event_groups(self, table: Table) -> Iterator[RowEventGroup]:
         """Iterate over the row events that the transactions to undo logged for `table`, in groups
         and oldest first.
         """
         use = self.uses[table]
-        return self.spool.runs(table, use.start, use.end)
+        return self.spool.iter_row_event_groups(table, use.start_offset, use.end_offset)
 
-    def _read(self, event: bytes) -> None:
+    def _handle_event(self, event: bytes) -> None:
         if len(self.turns) < self._turn:
             self.turns[event] = self._turn
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
             self.spool.record_table_map(event)
         elif type_ in ROW_EVENTS:
-            self._keep(event, ROW_EVENTS[type_])
-        elif type_ in QUERIES:
+            self._store_row_event(event, ROW_EVENTS[type_])
+        elif type_ in QUERY_EVENT_TYPES:
             if not is_begin(event):
-                self._read_statement(statement_of(event))
+                self._read_statement(parse_query_event(event))
         elif type_ == EventType.INCIDENT:
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"transaction {self.gtid} is an incident: the source logged an Incident event "
                 "instead of its changes"
             )
 
-    def _keep(self, event: bytes, kind: str) -> None:
+    def _store_row_event(self, event: bytes, kind: str) -> None:
         mapped = self.spool.table_map_of_row_event(event)
         if mapped is None:
             raise MalformedEventError(
@@ -126,17 +135,17 @@ class Mistake(TransactionReader):
             )
         table = mapped.table
         if (use := self.uses.get(table)) is None:
-            use = self.uses[table] = TableChanges(turn=self._turn, start=self.spool.size)
+            use = self.uses[table] = TableChanges(turn=self._turn, start_offset=self.spool.size)
         if self.gtid not in use.gtids[-1:]:
             use.gtids.append(self.gtid)
-        use.names[mapped.point] = mapped.logged
+        use.names_by_ddl_position[mapped.ddl_position] = mapped.logged_table
         use.kinds.add(kind)
         if not event[ROW_EVENT_BODY_OFFSET - 2] & (
             _NO_FOREIGN_KEY_CHECKS_FLAG | _CASCADES_LOGGED_FLAG
         ):
-            use.cascading.add(kind)
-        self.spool.add(event, self._turn)
-        use.end = self.spool.size
+            use.cascading_kinds.add(kind)
+        self.spool.add_row_event(event, self._turn)
+        use.end_offset = self.spool.size
 
     def _read_statement(self, statement: Statement) -> None:
         text = statement.text
@@ -144,10 +153,10 @@ class Mistake(TransactionReader):
         if kind := statement.kind:
             what = (
                 "is DDL"
-                if kind == DDL and statement.effect is not Effect.CALLS
+                if kind == DDL and statement.effect is not StatementEffect.CALLS
                 else "was logged in statement format"
             )
-            raise NoRowsError(
+            raise NoRowImagesError(
                 f"transaction {self.gtid} {what}, so the log lacks the former values of the rows "
                 f"that it changed: {escape_and_truncate(text, 120)}",
                 () if kind == DDL else statement.tables,
@@ -158,11 +167,11 @@ class Mistake(TransactionReader):
         elif savepoint is not None and savepoint in self._savepoints:
             size = self._savepoints[savepoint]
             self.spool.truncate_to(size)
-            self.uses = {table: use for table, use in self.uses.items() if use.start < size}
+            self.uses = {table: use for table, use in self.uses.items() if use.start_offset < size}
             for use in self.uses.values():
-                use.end = min(use.end, size)
+                use.end_offset = min(use.end_offset, size)
         elif statement.verb == "ROLLBACK":
-            raise RefusedError(
+            raise UndoRefusedError(
                 f"transaction {self.gtid} was rolled back, and the binlog does not show which of "
                 "its changes remained"
             )

@@ -1,16 +1,16 @@
 """Limits decoding to what the undo of an UPDATE needs: the keys and the changed columns."""
 
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.spools import group_by_table_map
 from kingbus.procedures.mistakes.shapes import TableStructure
-from kingbus.rows.errors import AlteredError
+from kingbus.rows.errors import TableAlteredError
 from kingbus.statements.course import trace_column_changes
 from kingbus.statements.statement import UPDATE
 
 
 def skip_uncertain_columns(
-    mistake: Mistake, shape: TableStructure, decoders: RowDecoderCache
+    mistake: UnwantedTransactions, shape: TableStructure, decoders: RowDecoderCache
 ) -> None:
     """Exclude from decoding the columns that later DDL has made uncertain, if the undo of an UPDATE
     does not need them.
@@ -18,34 +18,39 @@ def skip_uncertain_columns(
     The undo needs only the key columns and the columns that the UPDATE changed.
     """
     table, use = shape.table, mistake.uses[shape.table]
-    course = mistake.course(table)
+    course = mistake.schema_history(table)
     if use.kinds != {UPDATE} or not shape.key or not course.changes_columns:
         return
-    maps = {(run.table_map, run.point) for run in mistake.runs(table)}
+    maps = {(run.table_map, run.ddl_position) for run in mistake.iter_row_event_groups(table)}
 
     def are_certain(*names: str) -> bool:
         try:
             for table_map, point in maps:
-                decoders.mapping(table, table_map, point, names)
-        except AlteredError:
+                decoders.map_to_current_columns(table, table_map, point, names)
+        except TableAlteredError:
             return False
         return True
 
     if are_certain():
         return
-    needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
-    needed.update(name for key in shape.parents for name in key.columns)
+    needed = {
+        *shape.key,
+        *(name for key in shape.foreign_keys_from_children for name in key.referenced_columns),
+    }
+    needed.update(name for key in shape.foreign_keys_to_parents for name in key.columns)
     for column in trace_column_changes(course.steps):
-        if any(spec.is_generated for _, spec in column.specs):
+        if any(spec.is_generated for _, spec in column.definitions_by_statement):
             # Always decode a column that DDL has defined as generated, because its values may have
             # been computed from the wrong values that are being undone.
-            needed.add(column.new.lower())
+            needed.add(column.new_name.lower())
     names = [each.name.lower() for each in shape.columns if not each.is_hidden]
     only = tuple(name for name in names if name in needed or are_certain(name))
     if not are_certain(*only):
         return
-    for runs in group_by_table_map(mistake.runs(table)):
-        decoder = decoders.of(table, runs[0].table_map, runs[0].point, only)
+    for runs in group_by_table_map(mistake.iter_row_event_groups(table)):
+        decoder = decoders.decoder_for_table_map(
+            table, runs[0].table_map, runs[0].ddl_position, only
+        )
         decoder.decode_all([event for run in runs for event in run.events])
         if decoder.has_lost_updates:
             return

@@ -12,7 +12,11 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import LaterRowChange, Step, open_temporary_sqlite
+from kingbus.procedures.mistakes.log.changes import (
+    LaterRowChange,
+    RowImagePair,
+    open_temporary_sqlite,
+)
 from kingbus.rows.exact_rows import RowImage
 
 _REPORTED_VALUE_CHARS_MAX: Final = 4000
@@ -38,7 +42,7 @@ class InsertedRowTracker:
         self._named = named
         self._limit = limit
 
-    def watch(self, steps: Iterable[Step]) -> Iterator[Step]:
+    def track_inserts(self, steps: Iterable[RowImagePair]) -> Iterator[RowImagePair]:
         """Pass the row changes through unchanged while tracking the rows that later transactions
         insert. Set `count` and `first` when the changes are exhausted.
         """
@@ -47,13 +51,13 @@ class InsertedRowTracker:
             rows.execute("CREATE INDEX k ON new (key)")
             for step in steps:
                 if isinstance(step, LaterRowChange):
-                    self._take(rows, step)
+                    self._record_later_change(rows, step)
                 yield step
             (self.count,) = rows.execute("SELECT COUNT(*) FROM new").fetchone()
             names = rows.execute("SELECT name FROM new ORDER BY rowid")
             self.first = [name.split("\t") for (name,) in islice(names, self._limit)]
 
-    def _take(self, rows: sqlite3.Connection, step: LaterRowChange) -> None:
+    def _record_later_change(self, rows: sqlite3.Connection, step: LaterRowChange) -> None:
         texts = list(map(self._key_of, step))
         if texts[0] == texts[1]:
             return

@@ -10,14 +10,18 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import NumberedRowChanges, Step, open_temporary_sqlite
+from kingbus.procedures.mistakes.log.changes import (
+    NumberedRowChanges,
+    RowImagePair,
+    open_temporary_sqlite,
+)
 from kingbus.procedures.mistakes.log.key_moves import (
-    KeyChanger,
+    KeyChangeOrigin,
     ParentKeyChange,
     key_values_of_image,
 )
 from kingbus.procedures.mistakes.log.key_weights import Key, KeyNormalizer
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.servers.foreign_keys import ForeignKey
 
 _KEY_CHANGES_PER_BATCH: Final = 1000
@@ -34,9 +38,9 @@ _CREATE_KEY_HISTORY_SQL: Final = (
 )
 _SET_KEY_FREED_SQL: Final = "freed = :turn, mark = :mark"
 _SET_KEY_ASSIGNED_SQL: Final = {
-    KeyChanger.OTHERS: "taken = :turn",
-    KeyChanger.MISTAKE: "lent = :turn",
-    KeyChanger.UNDO: (
+    KeyChangeOrigin.OTHERS: "taken = :turn",
+    KeyChangeOrigin.MISTAKE: "lent = :turn",
+    KeyChangeOrigin.UNDO: (
         "taken = CASE WHEN mark = :mark THEN taken ELSE MAX(taken, freed) END,"
         " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
     ),
@@ -96,7 +100,7 @@ class ParentKeyTracker:
         if self._keys is not None:
             self._keys.close()
 
-    def note(self, turns: Sequence[NumberedRowChanges]) -> None:
+    def record_child_changes(self, turns: Sequence[NumberedRowChanges]) -> None:
         """Record which parent keys the child table's rows referred to before the transactions to
         undo changed those rows. Pass the row changes oldest first.
         """
@@ -119,16 +123,16 @@ class ParentKeyTracker:
 
     def _record_referenced_keys(self, statement: str, keys: Sequence[tuple[Key, int]]) -> None:
         if keys and self._open_key_history().execute("SELECT 1 FROM history LIMIT 1").fetchone():
-            weights = self._weights.of(key for key, _ in keys)
+            weights = self._weights.normalize_keys(key for key, _ in keys)
             rows = [("\t".join(key), weights[key], turn) for key, turn in keys]
             self.is_in_doubt |= self._open_key_history().executemany(statement, rows).rowcount > 0
 
-    def has_lost_parent(self, step: Step) -> bool:
+    def has_lost_parent(self, step: RowImagePair) -> bool:
         """Tell whether a child row, once restored, would refer to a key that no longer belongs to
         its original parent row. Also update `needs_parents_undone`.
 
-        `step` is the row's net change. Its individual changes must have been passed to `note`
-        before.
+        `step` is the row's net change. Its individual changes must have been passed to
+        `record_child_changes` before.
         """
         if not self.is_in_doubt:
             return False
@@ -145,7 +149,7 @@ class ParentKeyTracker:
         self.needs_parents_undone |= found is not None and not found[0]
         return bool(found and found[0])
 
-    def _released_parent_key(self, step: Step) -> Key:
+    def _released_parent_key(self, step: RowImagePair) -> Key:
         """Return the parent key that a child row stops referring to in this row change, or an empty
         tuple if the reference stays the same.
         """
@@ -162,14 +166,16 @@ class ParentKeyTracker:
             try:
                 while moves := list(islice(self._moves, _KEY_CHANGES_PER_BATCH)):
                     self._apply_parent_key_changes(self._keys, moves)
-            except InexactError as error:
+            except NotReproducibleInSqlError as error:
                 self.unread = str(error)
         return self._keys
 
     def _apply_parent_key_changes(
         self, keys: sqlite3.Connection, moves: Sequence[ParentKeyChange]
     ) -> None:
-        weights = self._weights.of(key for each in moves for key in (each.old, each.new) if key)
+        weights = self._weights.normalize_keys(
+            key for each in moves for key in (each.old, each.new) if key
+        )
         keys.executemany("INSERT OR IGNORE INTO history (weight) VALUES (?)", zip(weights.values()))
 
         def change(what: str, **values: object) -> None:
@@ -181,13 +187,13 @@ class ParentKeyTracker:
                 continue
             # When a parent row loses its key, remember the row's new key, or the hash of its values
             # if it was deleted. That identifies the row if it later gets its old key back.
-            if old and each.mover is KeyChanger.OTHERS:
+            if old and each.origin is KeyChangeOrigin.OTHERS:
                 change(_SET_KEY_FREED_SQL, weight=old, turn=each.turn, mark=new or each.digest)
-            if old and new and each.mover is KeyChanger.OTHERS:
+            if old and new and each.origin is KeyChangeOrigin.OTHERS:
                 change("moved = :turn", weight=new, turn=each.turn)
             if new:
                 change(
-                    _SET_KEY_ASSIGNED_SQL[each.mover],
+                    _SET_KEY_ASSIGNED_SQL[each.origin],
                     weight=new,
                     turn=each.turn,
                     mark=old or each.digest,

@@ -19,7 +19,7 @@ transactions to undo so far, the number of the event's table map, and the event'
 _EVENT_GROUP_BYTES: Final = 16 << 10
 
 
-class RowEventRun(NamedTuple):
+class RowEventGroup(NamedTuple):
     """A group of consecutive row events of one table. `turn` is the number of transactions to undo
     that have begun up to these events.
     """
@@ -27,7 +27,7 @@ class RowEventRun(NamedTuple):
     turn: int
     table_map: bytes
     events: list[bytes]
-    point: int = 0
+    ddl_position: int = 0
     """The number of DDL statements that precede these events, which determines the table definition
     that their table map refers to.
     """
@@ -40,23 +40,23 @@ class RowEventRun(NamedTuple):
 
 
 class SpooledTableMap(NamedTuple):
-    """A stored table map event, with the number of DDL statements that precede it (`point`).
+    """A stored table map event, with the number of DDL statements that precede it (`ddl_position`).
 
     `table` is the table's current name, or its logged name if the table no longer exists.
     """
 
     table: Table
-    logged: Table
-    is_present: bool
-    point: int
+    logged_table: Table
+    table_still_exists: bool
+    ddl_position: int
     event: bytes
 
 
-def group_by_table_map(runs: Iterable[RowEventRun]) -> Iterator[list[RowEventRun]]:
+def group_by_table_map(runs: Iterable[RowEventGroup]) -> Iterator[list[RowEventGroup]]:
     """Combine adjacent groups of row events that have the same table map, because small events are
     decoded faster together.
     """
-    group: list[RowEventRun] = []
+    group: list[RowEventGroup] = []
     room = 0
     for run in runs:
         size = sum(map(len, run.events))
@@ -84,7 +84,7 @@ class RowEventSpool:
         self._numbers: dict[bytes, int] = {}
         self._mapped: dict[int, int] = {}
 
-    def begin(self, point: int) -> None:
+    def begin_transaction(self, point: int) -> None:
         """Start a new transaction, in which table IDs may refer to different tables."""
         self._mapped = {}
         if point != self._point:
@@ -94,7 +94,7 @@ class RowEventSpool:
         number = self._numbers.setdefault(event[ROW_EVENT_BODY_OFFSET:], len(self._maps))
         if number == len(self._maps):
             logged = table_name_of_table_map(event)
-            table = self._timeline.present(logged, self._point)
+            table = self._timeline.current_table_name(logged, self._point)
             self._maps.append(
                 SpooledTableMap(table or logged, logged, bool(table), self._point, event)
             )
@@ -104,7 +104,7 @@ class RowEventSpool:
         number = self._mapped.get(table_id(event))
         return None if number is None else self._maps[number]
 
-    def add(self, event: bytes, turn: int) -> None:
+    def add_row_event(self, event: bytes, turn: int) -> None:
         self.size += self._file.write(
             _STORED_EVENT_HEADER.pack(turn, self._mapped[table_id(event)], len(event))
         )
@@ -113,9 +113,9 @@ class RowEventSpool:
     def truncate_to(self, size: int) -> None:
         self.size = self._file.seek(size)
 
-    def runs(self, table: Table, start: int, end: int) -> Iterator[RowEventRun]:
+    def iter_row_event_groups(self, table: Table, start: int, end: int) -> Iterator[RowEventGroup]:
         """Yield the events of a table between the file offsets `start` and `end`, oldest first."""
-        run, room = RowEventRun(0, b"", []), 0
+        run, room = RowEventGroup(0, b"", []), 0
         maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:
             self._file.seek(start)
@@ -129,7 +129,10 @@ class RowEventSpool:
             if size > room or turn != run.turn or mapped.event is not run.table_map:
                 if run.events:
                     yield run
-                run, room = RowEventRun(turn, mapped.event, [], mapped.point), _EVENT_GROUP_BYTES
+                run, room = (
+                    RowEventGroup(turn, mapped.event, [], mapped.ddl_position),
+                    _EVENT_GROUP_BYTES,
+                )
             run.events.append(event)
             room -= size
         if run.events:

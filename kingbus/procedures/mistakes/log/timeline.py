@@ -40,7 +40,7 @@ class DdlTimeline:
         self.ignores_case = ignores_case
         self._courses: dict[tuple[Table, int], SchemaHistory] = {}
         for ddl in self.ddl:
-            self.tables.add(ddl.statement, ddl.gtid)
+            self.tables.add_ddl_statement(ddl.statement, ddl.gtid)
             self.ddl_points[ddl.gtid_event] = self.tables.now
 
     def ddl_position_of(self, found: FoundTransaction, since: int = 0) -> int:
@@ -48,36 +48,36 @@ class DdlTimeline:
         transaction itself must not be DDL.
         """
         return bisect_left(
-            self.ddl, x=True, lo=since, key=lambda ddl: is_logged_after(ddl.found, found)
+            self.ddl, x=True, lo=since, key=lambda ddl: is_logged_after(ddl.transaction, found)
         )
 
-    def course(self, logged: Table, point: int) -> SchemaHistory:
+    def schema_history(self, logged: Table, point: int) -> SchemaHistory:
         """Return the schema history of the table that was named `logged` after the first `point`
         DDL statements, from then up to the present.
         """
         if (logged, point) not in self._courses:
-            self._courses[logged, point] = self.tables.follow(logged, point)
+            self._courses[logged, point] = self.tables.get_schema_history(logged, point)
         return self._courses[logged, point]
 
-    def former(self, table: Table, point: int) -> Table | None:
+    def former_table_name(self, table: Table, point: int) -> Table | None:
         """Return the name that an existing table had after the first `point` DDL statements, or
         None if the table did not exist then.
         """
         return self._table_name_at_position(table, self.tables.now, point)
 
-    def present(self, logged: Table, point: int) -> Table | None:
+    def current_table_name(self, logged: Table, point: int) -> Table | None:
         """Return the current name of the table that was named `logged` after the first `point` DDL
         statements.
 
         Return None for a dropped table, and for the shadow table of an online schema change.
         """
         table = self._table_name_at_position(logged, point, self.tables.now)
-        former = table and self.former(table, point)
-        return table if former and former.meets(logged) else None
+        former = table and self.former_table_name(table, point)
+        return table if former and former.may_be_same_table(logged) else None
 
     def _table_name_at_position(self, table: Table, at: int, point: int) -> Table | None:
-        name = self.tables.name_at(table, at, point)
-        if name is None and self.tables.name_at(table, at, at) is None:
+        name = self.tables.get_table_name_at(table, at, point)
+        if name is None and self.tables.get_table_name_at(table, at, at) is None:
             # The table was created by a statement that is not in the log.
-            return table if self.course(table, min(at, point)).table else None
-        return table if name and self.ignores_case and name.meets(table) else name
+            return table if self.schema_history(table, min(at, point)).table else None
+        return table if name and self.ignores_case and name.may_be_same_table(table) else name

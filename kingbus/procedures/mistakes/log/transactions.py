@@ -6,7 +6,13 @@ from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.table_map import read_schema_and_table
 from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.statements.statement import QUERIES, Statement, Table, is_begin, statement_of
+from kingbus.statements.statement import (
+    QUERY_EVENT_TYPES,
+    Statement,
+    Table,
+    is_begin,
+    parse_query_event,
+)
 
 
 def table_name_of_table_map(table_map: bytes) -> Table:
@@ -18,42 +24,42 @@ class TransactionReader:
     """A base class that parses the bytes of binlog transactions, oldest first, and calls a method
     for each row event and each SQL statement.
 
-    A subclass overrides `_read_rows` and `_read_statement`, or `_read` to get every event. The
-    methods raise MalformedEventError.
+    A subclass overrides `_read_rows` and `_read_statement`, or `_handle_event` to get every event.
+    The methods raise MalformedEventError.
     """
 
     def __init__(self) -> None:
         self.gtid = ""
         """The GTID of the transaction that is being read."""
-        self._cutter = EventSplitter(self._read)
+        self._cutter = EventSplitter(self._handle_event)
         self._maps: dict[int, bytes] = {}
 
-    def begin(self, gtid: str, *, has_checksums: bool) -> None:
+    def begin_transaction(self, gtid: str, *, has_checksums: bool) -> None:
         """Prepare to read the events of the next transaction, which has this GTID."""
         self.gtid = self._cutter.name = gtid
         self._cutter.has_checksums = has_checksums
         self._maps.clear()
 
-    def take(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Parse the next chunk of the current transaction's binlog bytes. A chunk may end in the
         middle of an event.
         """
-        self._cutter.take(data)
+        self._cutter.feed(data)
 
-    def end(self) -> None:
+    def end_transaction(self) -> None:
         """Finish the current transaction, and raise MalformedEventError if its bytes ended within
         an event.
         """
-        self._cutter.end()
+        self._cutter.check_stream_complete()
 
-    def _read(self, event: bytes) -> None:
+    def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ == EventType.TABLE_MAP:
             self._maps[table_id(event)] = event
         elif type_ in ROW_EVENTS and (table_map := self._maps.get(table_id(event))):
             self._read_rows(table_name_of_table_map(table_map), table_map, event)
-        elif type_ in QUERIES and not is_begin(event):
-            self._read_statement(statement_of(event))
+        elif type_ in QUERY_EVENT_TYPES and not is_begin(event):
+            self._read_statement(parse_query_event(event))
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         """Handle a row event; subclasses override this method. `table` is the name that the table

@@ -9,13 +9,13 @@
 
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.flavors.mariadb import MariaDBSets
-from kingbus.source.choice.flavors.mysql import MySQLSets
-from kingbus.source.choice.flavors.server_sets import ServerSets
+from kingbus.source.choice.flavors.mariadb import MariaDBServerGtidSets
+from kingbus.source.choice.flavors.mysql import MySQLServerGtidSets
+from kingbus.source.choice.flavors.server_sets import ServerGtidSets
 
 
-def server_gtid_sets(info: SourceInfo) -> ServerSets:
+def server_gtid_sets(info: SourceInfo) -> ServerGtidSets:
     """Return the server's GTID sets, wrapped in the class that implements its flavor's
     arithmetic.
     """
-    return MariaDBSets(info) if info.flavor == MARIADB else MySQLSets(info)
+    return MariaDBServerGtidSets(info) if info.flavor == MARIADB else MySQLServerGtidSets(info)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
-    Position,
+    MariadbGtidPosition,
     is_mariadb_key,
     make_domain_server_key,
     split_domain_server_key,
@@ -18,7 +18,7 @@ from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import (
     COMPARED_TRANSACTIONS_MAX,
     Gtid,
-    ServerSets,
+    ServerGtidSets,
     filter_gtids_of_server,
 )
 
@@ -37,7 +37,7 @@ def include_unlogged_applied_gtids(
     is_reset = is_source and not info.gtid_executed and bool(filter_gtids_of_server(info, executed))
     if info.is_galera or is_reset:
         return info
-    domains, found = Position.of(executed).last, GtidSet()
+    domains, found = MariadbGtidPosition.from_gtid_set(executed).last, GtidSet()
     for domain, (server, last) in info.applied.last.items():
         gtid = make_domain_server_key(domain, server), "", last
         is_relayed = executed.contains_gtid(*gtid) if is_source else domain in domains
@@ -52,9 +52,13 @@ def include_unlogged_applied_gtids(
     )
 
 
-def binlog_gtid_position(info: SourceInfo) -> Position:
+def binlog_gtid_position(info: SourceInfo) -> MariadbGtidPosition:
     """Return the last GTID of each domain in a MariaDB server's binary log."""
-    return info.position if info.position.last else Position.of(info.gtid_executed)
+    return (
+        info.position
+        if info.position.last
+        else MariadbGtidPosition.from_gtid_set(info.gtid_executed)
+    )
 
 
 def _domain_and_server_keys(gtids: GtidSet) -> set[bytes]:
@@ -66,16 +70,19 @@ def _gtid_domain_of_key(key: bytes) -> int:
     return split_domain_server_key(key)[0]
 
 
-class MariaDBSets(ServerSets):
+class MariaDBServerGtidSets(ServerGtidSets):
     """Compares a MariaDB server's GTIDs with the relay's by position within each domain, as MariaDB
     itself does.
     """
 
-    errant_effect = "never get them"
-    takes_empty_transactions = False
+    errant_effect_text = "never get them"
+    empty_transactions_fill_gaps = False
 
-    def lacking(
-        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+    def find_gtids_missing_at_server(
+        self,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
         """Return the relay's transactions that the server lacks, in the domains where its binary
         log does not contain the relay's position.
@@ -84,8 +91,11 @@ class MariaDBSets(ServerSets):
         them if they appear again. But a server that has none of the relay's domains is not a source
         of this log, and lacks everything.
         """
-        has, had = self.info.gtid_executed, (position or Position.of(executed)).last
-        shared = Position.of(has).last.keys() & had.keys()
+        has, had = (
+            self.info.gtid_executed,
+            (position or MariadbGtidPosition.from_gtid_set(executed)).last,
+        )
+        shared = MariadbGtidPosition.from_gtid_set(has).last.keys() & had.keys()
         behind = {
             domain
             for domain, (server, sequence) in had.items()
@@ -93,9 +103,13 @@ class MariaDBSets(ServerSets):
             and (domain in shared or not shared)
         }
         left = executed.subtract(has)
-        return left.only({key for key in left.uuids() if split_domain_server_key(key)[0] in behind})
+        return left.filter_by_uuids(
+            {key for key in left.uuids() if split_domain_server_key(key)[0] in behind}
+        )
 
-    def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
+    def find_hidden_missing_gtids(
+        self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]
+    ) -> GtidSet:
         """Return the transactions that a new source lacks although MariaDB's own position check
         would not notice.
 
@@ -104,11 +118,14 @@ class MariaDBSets(ServerSets):
         """
         info = self.info
         found = GtidSet() if info.is_galera else self._skipped_gtids(executed.subtract(purged))
-        unknown = domains - {*Position.of(info.gtid_executed).last, *info.applied.last}
+        unknown = domains - {
+            *MariadbGtidPosition.from_gtid_set(info.gtid_executed).last,
+            *info.applied.last,
+        }
         keys = {
             key for key in _domain_and_server_keys(executed) if _gtid_domain_of_key(key) in unknown
         }
-        return found.union(executed.only(keys))
+        return found.union(executed.filter_by_uuids(keys))
 
     def _skipped_gtids(self, executed: GtidSet) -> GtidSet:
         """Return the transactions that the server lacks although it may have all later ones, such
@@ -118,14 +135,18 @@ class MariaDBSets(ServerSets):
         server id counts only if another server id has used the same sequence numbers, which shows
         that both wrote at the same time.
         """
-        has, purged, found = self.info.gtid_executed, Position.of(self.info.gtid_purged), GtidSet()
+        has, purged, found = (
+            self.info.gtid_executed,
+            MariadbGtidPosition.from_gtid_set(self.info.gtid_purged),
+            GtidSet(),
+        )
         listed, domains, keys = (
             has.uuids(),
-            Position.of(has).last,
+            MariadbGtidPosition.from_gtid_set(has).last,
             _domain_and_server_keys(executed),
         )
         for key in keys:
-            left = executed.only({key}).subtract(has)
+            left = executed.filter_by_uuids({key}).subtract(has)
             if _gtid_domain_of_key(key) not in domains or not left:
                 continue
             if key not in listed:
@@ -135,22 +156,22 @@ class MariaDBSets(ServerSets):
                     if _gtid_domain_of_key(other) == _gtid_domain_of_key(key)
                 }
                 others = GtidSet()
-                for _, _, first, last in executed.only(siblings).runs():
-                    if last > purged.end_of(key):
-                        others.add(key, "", max(first, purged.end_of(key) + 1), last)
+                for _, _, first, last in executed.filter_by_uuids(siblings).runs():
+                    if last > purged.sequence_in_domain(key):
+                        others.add(key, "", max(first, purged.sequence_in_domain(key) + 1), last)
                 if not left.intersect(others):
                     continue
             found.update(left)
         return found
 
-    def is_past(
+    def has_passed_missing_gtids(
         self,
         lacks: GtidSet,
         executed: GtidSet,
         source: ReceiverSession | None,
-        position: Position | None,
+        position: MariadbGtidPosition | None,
     ) -> bool:
-        if self.lacking(executed, source, position):
+        if self.find_gtids_missing_at_server(executed, source, position):
             return False
         return self._skipped_gtids(executed).contains(lacks)
 
@@ -162,10 +183,15 @@ class MariaDBSets(ServerSets):
         position in its own binary log.
         """
         more = self.find_gtids_missing_at_relay(executed)
-        shared = Position.of(more).last.keys() & Position.of(lacks).last.keys()
+        shared = (
+            MariadbGtidPosition.from_gtid_set(more).last.keys()
+            & MariadbGtidPosition.from_gtid_set(lacks).last.keys()
+        )
         return more if shared else GtidSet()
 
-    def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
+    def _find_reused_gtids(
+        self, executed: GtidSet, position: MariadbGtidPosition | None
+    ) -> GtidSet:
         """Return the transactions that the server lacks and whose sequence numbers it has reused.
 
         This happens if the server became the source without having received all of a domain, and
@@ -174,17 +200,19 @@ class MariaDBSets(ServerSets):
         has, now, found = self.info.gtid_executed, binlog_gtid_position(self.info), GtidSet()
         if self.info.replication == "running":
             return found
-        for domain, (server, last) in (position or Position.of(executed)).last.items():
+        for domain, (server, last) in (
+            position or MariadbGtidPosition.from_gtid_set(executed)
+        ).last.items():
             key = make_domain_server_key(domain, server)
-            if now.end_of(key) < last or has.contains_gtid(key, "", last):
+            if now.sequence_in_domain(key) < last or has.contains_gtid(key, "", last):
                 continue
             writers = {
                 writer
                 for writer in _domain_and_server_keys(executed)
                 if _gtid_domain_of_key(writer) == domain
             }
-            had = executed.only(writers)
-            common = Position.of(had.intersect(has)).end_of(key)
+            had = executed.filter_by_uuids(writers)
+            common = MariadbGtidPosition.from_gtid_set(had.intersect(has)).sequence_in_domain(key)
             for writer, _, first, end in had.subtract(has).runs():
                 # A server restored from a backup does not list the server ids that wrote before the
                 # backup. So for an unlisted server id, count only sequence numbers after the last
@@ -218,28 +246,31 @@ class MariaDBSets(ServerSets):
         number is above that of `needed`, or if it continues the numbers of a server id that still
         writes in the domain. In any other case the source itself refuses the dump.
         """
-        highest = Position.of(executed if needed is None else needed)
+        highest = MariadbGtidPosition.from_gtid_set(executed if needed is None else needed)
         ends, missing = last_sequence_by_server(executed), GtidSet()
         for key, tag, _, last in self.info.gtid_purged.runs():
             is_past = before_start is not None and before_start.contains_gtid(key, tag, last)
             domain, server = split_domain_server_key(key)
             is_writer = self.info.position.last.get(domain, (None, 0))[0] == server
             is_next = is_writer and 0 < ends.get(key, 0) < last
-            if not is_past and (last > highest.end_of(key) or is_next):
+            if not is_past and (last > highest.sequence_in_domain(key) or is_next):
                 missing.add(key, tag, 1, last)
         return missing.subtract(executed)
 
     def find_gtids_after_divergence(self, executed: GtidSet) -> GtidSet:
-        had, now = Position.of(executed), Position.of(self.info.gtid_executed)
+        had, now = (
+            MariadbGtidPosition.from_gtid_set(executed),
+            MariadbGtidPosition.from_gtid_set(self.info.gtid_executed),
+        )
         found = GtidSet()
         if now.covers(had):
             for domain, (server, last) in now.domains_ahead_of(had).last.items():
                 key = make_domain_server_key(domain, server)
-                found.add(key, "", had.end_of(key) + 1, last)
+                found.add(key, "", had.sequence_in_domain(key) + 1, last)
         return found
 
     def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
-        earlier, found = MariaDBSets(replace(self.info, gtid_executed=before)), GtidSet()
+        earlier, found = MariaDBServerGtidSets(replace(self.info, gtid_executed=before)), GtidSet()
         for key, tag, first, last in earlier.find_gtids_missing_at_relay(executed).runs():
             if suspects.contains_gtid(key, tag, last):
                 found.add(key, tag, first, last)
@@ -247,7 +278,7 @@ class MariaDBSets(ServerSets):
 
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info, (key, _, number) = self.info, gtid
-        purged_end = Position.of(info.gtid_purged).end_of(key)
+        purged_end = MariadbGtidPosition.from_gtid_set(info.gtid_purged).sequence_in_domain(key)
         # If a domain's sequence numbers have decreased, the transactions of the server id that
         # wrote last are the newer ones.
         domain, server = split_domain_server_key(key)
@@ -273,26 +304,34 @@ class MariaDBSets(ServerSets):
             if first > 1
         ]
 
-    def _written(self, executed: GtidSet) -> GtidSet:
+    def _select_own_gtids(self, executed: GtidSet) -> GtidSet:
         # Ignore GTID domains that the source no longer has, because deleting a domain loses no
         # data.
-        domains, server_id = Position.of(self.info.gtid_executed).last, self.info.server_id
+        domains, server_id = (
+            MariadbGtidPosition.from_gtid_set(self.info.gtid_executed).last,
+            self.info.server_id,
+        )
         keys = {
             key
             for key in _domain_and_server_keys(executed)
             if split_domain_server_key(key)[1] == server_id
         }
-        return executed.only({key for key in keys if _gtid_domain_of_key(key) in domains})
+        return executed.filter_by_uuids(
+            {key for key in keys if _gtid_domain_of_key(key) in domains}
+        )
 
     @property
     def replica_uuid(self) -> str:
         return ""
 
-    def named(self, gtids: GtidSet) -> str:
-        return f"up to {Position.of(gtids)}"
+    def format_gtids_for_message(self, gtids: GtidSet) -> str:
+        return f"up to {MariadbGtidPosition.from_gtid_set(gtids)}"
 
     def describe_gap(
-        self, missing: GtidSet, executed: GtidSet, position: Position | None
+        self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
-        end, own_end = Position.of(missing), str(position or Position.of(executed)) or "nothing"
+        end, own_end = (
+            MariadbGtidPosition.from_gtid_set(missing),
+            str(position or MariadbGtidPosition.from_gtid_set(executed)) or "nothing",
+        )
         return f"up to GTID position {end}, which the relay lacks: it has up to {own_end}", str(end)

@@ -3,23 +3,26 @@ arithmetic answers most questions.
 """
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.server_info import is_current_source
-from kingbus.source.choice.flavors.server_sets import Gtid, ServerSets, filter_gtids_of_server
+from kingbus.source.choice.flavors.server_sets import Gtid, ServerGtidSets, filter_gtids_of_server
 from kingbus.state.choice import select_gtids_written_by
 
 
-class MySQLSets(ServerSets):
+class MySQLServerGtidSets(ServerGtidSets):
     """The GTID sets of a MySQL server. They list every transaction, so the methods for MariaDB's
     hidden gaps return nothing.
     """
 
-    errant_effect = "apply them too late"
-    takes_empty_transactions = True
+    errant_effect_text = "apply them too late"
+    empty_transactions_fill_gaps = True
 
-    def lacking(
-        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+    def find_gtids_missing_at_server(
+        self,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
         return executed.subtract(self.info.gtid_executed).subtract(
             self._gtids_being_committed(source)
@@ -40,22 +43,26 @@ class MySQLSets(ServerSets):
         own = filter_gtids_of_server(info, info.gtid_owned) if may_wait else GtidSet()
         return info.gtid_owned if is_current_source(info, source) or is_member else own
 
-    def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
+    def find_hidden_missing_gtids(
+        self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]
+    ) -> GtidSet:
         return GtidSet()
 
-    def is_past(
+    def has_passed_missing_gtids(
         self,
         lacks: GtidSet,
         executed: GtidSet,
         source: ReceiverSession | None,
-        position: Position | None,
+        position: MariadbGtidPosition | None,
     ) -> bool:
         return False
 
     def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
         return GtidSet()
 
-    def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
+    def _find_reused_gtids(
+        self, executed: GtidSet, position: MariadbGtidPosition | None
+    ) -> GtidSet:
         return GtidSet()
 
     def find_gtids_missing_at_relay(self, executed: GtidSet) -> GtidSet:
@@ -84,18 +91,18 @@ class MySQLSets(ServerSets):
     def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
         return []
 
-    def _written(self, executed: GtidSet) -> GtidSet:
+    def _select_own_gtids(self, executed: GtidSet) -> GtidSet:
         return select_gtids_written_by(self.info.server_uuid, executed)
 
     @property
     def replica_uuid(self) -> str:
         return self.info.server_uuid.lower()
 
-    def named(self, gtids: GtidSet) -> str:
+    def format_gtids_for_message(self, gtids: GtidSet) -> str:
         return str(gtids)
 
     def describe_gap(
-        self, missing: GtidSet, executed: GtidSet, position: Position | None
+        self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
         unlogged = self.info.unlogged
         why = f"; with {unlogged}=OFF it never logged what it applied" if unlogged else ""

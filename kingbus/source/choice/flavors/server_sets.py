@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from typing import ClassVar, Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.state.choice import select_gtids_written_by
@@ -33,14 +33,14 @@ def filter_gtids_of_server(info: SourceInfo, gtids: GtidSet) -> GtidSet:
     )
 
 
-class ServerSets(ABC):
+class ServerGtidSets(ABC):
     """The GTID sets that one server has reported, with methods that compare them with the
     relay's.
     """
 
-    errant_effect: ClassVar[str]
+    errant_effect_text: ClassVar[str]
     """Completes the message "Replicas would ..." about the server's errant transactions."""
-    takes_empty_transactions: ClassVar[bool]
+    empty_transactions_fill_gaps: ClassVar[bool]
     """Whether committing empty transactions can fill a gap in the server's GTID set."""
 
     def __init__(self, info: SourceInfo) -> None:
@@ -49,30 +49,35 @@ class ServerSets(ABC):
     # The following methods find transactions that the relay has and the database server lacks.
 
     @abstractmethod
-    def lacking(
-        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+    def find_gtids_missing_at_server(
+        self,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
         """Return the relay's transactions that the database server lacks. The test is the one that
         the server itself uses to decide whether a connecting replica is ahead of it.
         """
 
     @abstractmethod
-    def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
-        """Return the relay's transactions that a new source lacks, but that `lacking` misses. This
-        happens only on MariaDB, whose own position check ignores unknown GTID domains and skipped
-        numbers.
+    def find_hidden_missing_gtids(
+        self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]
+    ) -> GtidSet:
+        """Return the relay's transactions that a new source lacks, but that
+        `find_gtids_missing_at_server` misses. This happens only on MariaDB, whose own position
+        check ignores unknown GTID domains and skipped numbers.
 
         `purged` are the GTIDs for which the relay has no binlog files, and `domains` are the GTID
         domains that the last source has not deleted.
         """
 
     @abstractmethod
-    def is_past(
+    def has_passed_missing_gtids(
         self,
         lacks: GtidSet,
         executed: GtidSet,
         source: ReceiverSession | None,
-        position: Position | None,
+        position: MariadbGtidPosition | None,
     ) -> bool:
         """Return whether the server already has all of the relay's transactions that follow the
         missing transactions `lacks`. In that case replication will never deliver the missing ones.
@@ -88,27 +93,32 @@ class ServerSets(ABC):
         """
 
     def find_irrecoverable_gtids(
-        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+        self,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
         """Return the transactions that the server lacks and can never get.
 
         These are the transactions that the current source wrote itself and no longer has, and those
-        whose numbers any server has reused (`_passed`). Another server with a gap may be a replica
-        that is still filling it, and the relay does not pull from it until then. A server without
-        any GTID was just reset, and its gtid_purged may still be set. A Galera node may lag behind
-        another node that wrote under the same server id.
+        whose numbers any server has reused (`_find_reused_gtids`). Another server with a gap may be
+        a replica that is still filling it, and the relay does not pull from it until then. A server
+        without any GTID was just reset, and its gtid_purged may still be set. A Galera node may lag
+        behind another node that wrote under the same server id.
         """
         info = self.info
         if not info.gtid_executed or info.is_galera:
             return GtidSet()
-        lost = self._passed(executed, position)
+        lost = self._find_reused_gtids(executed, position)
         if is_current_source(info, source):
-            own = self._written(executed).subtract(info.gtid_executed)
+            own = self._select_own_gtids(executed).subtract(info.gtid_executed)
             lost = lost.union(own.subtract(info.gtid_owned))
         return lost
 
     @abstractmethod
-    def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
+    def _find_reused_gtids(
+        self, executed: GtidSet, position: MariadbGtidPosition | None
+    ) -> GtidSet:
         """Return the transactions that the server lacks and whose numbers it has reused for other
         transactions.
         """
@@ -167,7 +177,7 @@ class ServerSets(ABC):
         """Return the last transaction in `executed` that the server wrote itself, for each tag or
         domain.
         """
-        ends = {(uuid, tag): last for uuid, tag, _, last in self._written(executed).runs()}
+        ends = {(uuid, tag): last for uuid, tag, _, last in self._select_own_gtids(executed).runs()}
         return [(uuid, tag, last) for (uuid, tag), last in ends.items()][:COMPARED_TRANSACTIONS_MAX]
 
     @abstractmethod
@@ -178,7 +188,7 @@ class ServerSets(ABC):
         """
 
     @abstractmethod
-    def _written(self, executed: GtidSet) -> GtidSet:
+    def _select_own_gtids(self, executed: GtidSet) -> GtidSet:
         """Return the transactions in `executed` that the server wrote itself, judging by their
         GTIDs.
         """
@@ -191,12 +201,12 @@ class ServerSets(ABC):
         """
 
     @abstractmethod
-    def named(self, gtids: GtidSet) -> str:
+    def format_gtids_for_message(self, gtids: GtidSet) -> str:
         """Format some of the server's GTIDs for a message."""
 
     @abstractmethod
     def describe_gap(
-        self, missing: GtidSet, executed: GtidSet, position: Position | None
+        self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
         """Return the text that follows "has purged transactions" in a message, and the argument for
         `kingbus source accept-gap`.

@@ -89,7 +89,9 @@ async def told(context: ssl.SSLContext, tls: ClientTls) -> str:
 async def test_intermediate_ca_is_trusted_without_its_root_certificate(tmp_path: Path) -> None:
     """At both ends; what its root has signed otherwise is not trusted."""
     file = tmp_path / "intermediate.pem"
-    file.write_text(ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.with_successor(AUTHORITY).successor))
+    file.write_text(
+        ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.with_successor(AUTHORITY).successor_certificate)
+    )
     context = read_certificate_and_key(*issue(tmp_path)).server_context()
     read_authorities(file).load_into(context)
     context.verify_mode = ssl.CERT_REQUIRED

@@ -3,8 +3,8 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.choice.candidates import add_command_hint, unnamed
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.candidates import add_command_hint, assess_unverified_address
+from kingbus.source.choice.fitness import PromotionAssessment
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
 from tests.support.admin.fakes import Pair
@@ -19,8 +19,8 @@ def pair() -> Pair:
     return Pair()
 
 
-def server(address: str, **more: object) -> Judgement:
-    return Judgement(address=address, verdict="ready", version="9.7.4", **more)  # type: ignore[arg-type]
+def server(address: str, **more: object) -> PromotionAssessment:
+    return PromotionAssessment(address=address, verdict="ready", version="9.7.4", **more)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
@@ -32,7 +32,7 @@ async def test_failover_candidates_include_configured_addresses_and_all_attached
     pair.n1.listener.attached = [attached("r1")]
     pair.n2.listener.attached = [attached("reader")]
     comparison = pair.n1.receiver.comparison
-    late = Judgement(address=THIRD, verdict="unreachable", reason="connection refused")
+    late = PromotionAssessment(address=THIRD, verdict="unreachable", reason="connection refused")
     comparison.known = [
         server(FIRST),
         server(SECOND, missing=3, missing_set=GtidSet.parse(f"{A}:5-7"), seconds_behind=60),
@@ -54,9 +54,9 @@ async def test_failover_candidates_include_configured_addresses_and_all_attached
 
 
 def test_hint_for_an_unchecked_failover_candidate_shell_quotes_its_address() -> None:
-    hint = add_command_hint(unnamed("[::1]:3306"), "orders").hint
+    hint = add_command_hint(assess_unverified_address("[::1]:3306"), "orders").hint
     assert hint.endswith("candidates --to '[::1]:3306' --send-password --channel orders")
-    assert "kingbus" not in add_command_hint(unnamed("a..b:3306"), "").hint
+    assert "kingbus" not in add_command_hint(assess_unverified_address("a..b:3306"), "").hint
 
 
 async def test_listing_failover_candidates_requires_a_gtid_source(pair: Pair) -> None:

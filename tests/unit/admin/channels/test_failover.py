@@ -14,8 +14,8 @@ from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.wire.driver_errors import translate_pymysql_error
 from kingbus.source.choice.flavors import server_gtid_sets
-from kingbus.source.choice.history import Difference, differing
-from kingbus.state.divergence import DifferingSources
+from kingbus.source.choice.history import DivergenceKind, differing
+from kingbus.state.divergence import DivergedSources
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.failover import ACCEPT_GAP, CANDIDATES, FIRST, SECOND, THIRD, A, started
@@ -196,9 +196,9 @@ async def test_transaction_marked_for_discard_is_still_served_until_the_failover
     assert (await browser.refused("PUT", GIVE_UP, {"gtid_set": f"{A}:4-5"}))[0] == 409
     for _ in range(2):
         await browser.data("PUT", GIVE_UP, {"gtid_set": f"{A}:5"})
-    assert not pair.shared.state.given_up
+    assert not pair.shared.state.accepted_lost_gtids
     await browser.data("PUT", FAILOVER, {"to": SECOND})
-    assert pair.shared.state.given_up == GtidSet.parse(f"{A}:5")
+    assert pair.shared.state.accepted_lost_gtids == GtidSet.parse(f"{A}:5")
 
 
 async def test_discarding_transactions_is_refused_while_a_replica_is_receiving_them(
@@ -256,8 +256,8 @@ class Steps:
         self.held_at: list[tuple[str, bool]] = []
         self.scope = trio.CancelScope()
         receiver = pair.n1.receiver
-        self._check, receiver.halts = receiver.candidates.examine, lambda: self.step("halt")
-        receiver.candidates.examine = self.check  # type: ignore[method-assign]
+        self._check, receiver.halts = receiver.candidates.examine_server, lambda: self.step("halt")
+        receiver.candidates.examine_server = self.check  # type: ignore[method-assign]
 
     async def step(self, what: str) -> None:
         self.held_at.append((what, self.pair.n1.receiver.holds > 0))
@@ -474,8 +474,8 @@ async def test_transactions_missing_on_the_new_source_can_be_discarded(pair: Pai
     state, info = pair.shared.state, pair.n1.receiver.info
     state.source = ReceiverSession(source_uuid=A)
     lost = GtidSet.parse(f"{A}:4-5")
-    told = differing(replace(info, address=SECOND), Difference.REPLACED, lost)
-    state.differing = DifferingSources([told])
+    told = differing(replace(info, address=SECOND), DivergenceKind.REPLACED, lost)
+    state.differing = DivergedSources([told])
     now = f"{A}:1-5,{info.server_uuid}:1-3"
     pair.n1.receiver.info = replace(info, gtid_executed=GtidSet.parse(now))
     wanted = {"gtid_set": str(lost)}
@@ -588,6 +588,6 @@ async def test_new_source_password_is_verified_against_the_current_source(pair: 
     """Not at the first address, which is lost."""
     browser = await started(pair)
     estate(pair, old=None)
-    await pair.n1.receiver.records.choose(SourceChoice(address=SECOND, server_uuid=B))
+    await pair.n1.receiver.records.store_source_choice(SourceChoice(address=SECOND, server_uuid=B))
     await browser.data("PUT", "/binlog/syncer/password", {"mysql_password": "another"})
     assert pair.n1.receiver.checked[-1] == (SECOND, "another")

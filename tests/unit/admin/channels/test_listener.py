@@ -119,7 +119,7 @@ async def test_listener_port_opens_only_after_its_users_are_loaded(rig: Rig) -> 
     await rig.control.reconcile()
     rig.server.address = None
     rig.state.servers.clear()
-    await rig.control.open(Address.parse(HERE), "third", "hunter2")
+    await rig.control.open_port_at_startup(Address.parse(HERE), "third", "hunter2")
     both = ["other", "relay"]
     assert rig.server.users_at_opening == [["relay"], both, both, ["third"]]
 
@@ -234,18 +234,18 @@ async def test_configured_listener_accepts_logins_before_its_settings_are_commit
 ) -> None:
     """It accepts at once and survives reconciliation until there is a leader to store it."""
     rig.has_leader = False
-    await rig.control.open(Address.parse(HERE), "relay", "hunter2")
+    await rig.control.open_port_at_startup(Address.parse(HERE), "relay", "hunter2")
     assert rig.listening == HERE
     assert rig.accepts("hunter2")
     with pytest.raises(UnavailableError):
-        await rig.control.settle()
+        await rig.control.store_startup_config()
     await rig.control.reconcile()
     assert rig.listening == HERE
 
     rig.has_leader = True
-    await rig.control.settle()
+    await rig.control.store_startup_config()
     assert rig.state.servers[ME].address == HERE
-    await rig.control.settle()
+    await rig.control.store_startup_config()
     assert rig.stores == 1
 
 
@@ -276,7 +276,7 @@ async def test_listener_accepts_cluster_users_as_well_as_its_own_user(rig: Rig) 
 
 async def test_listener_is_not_reopened_during_node_shutdown(rig: Rig) -> None:
     await rig.control.start(HERE, "relay", "hunter2")
-    await rig.control.end()
-    await rig.control.settle()
+    await rig.control.close_for_shutdown()
+    await rig.control.store_startup_config()
     assert rig.listening is None
     assert rig.state.servers[ME].started

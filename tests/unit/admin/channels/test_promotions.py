@@ -10,7 +10,7 @@ from kingbus.admin.http.server import create_metrics_app
 from kingbus.pb.command_pb2 import MemberAttributes, Promotion
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.monitor.monitor import SessionState
-from kingbus.state.command import PROMOTION_VERSION
+from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A
 from tests.support.admin.fakes import Pair
@@ -30,7 +30,7 @@ async def pair(nursery):
     choice = receiver.records.choice(pair.shared.state.source_config)
     choice.server_uuid, choice.is_new = A, False
     choice.semi_sync.update({"enabled": "ON", **SAFE_SETTINGS})
-    await receiver.records.choose(choice)
+    await receiver.records.store_source_choice(choice)
     receiver.now.status, receiver.now.address, receiver.session = "running", FIRST, HEARD
     for member in (pair.n1, pair.n2):
         nursery.start_soon(member.channel.source.reach.run)
@@ -114,7 +114,9 @@ async def test_promotion_whose_candidate_cannot_be_made_writable_can_be_retried_
 
 async def test_manual_promotion_keeps_the_failover_cooldown_and_rejects_a_server_being_cloned(pair):
     browser, last = Browser(pair.n1), Promotion(id=1, state="done", by_guard=True, time=1000)
-    await pair.n1.receiver.records.amend(lambda choice: choice.promotion.CopyFrom(last))
+    await pair.n1.receiver.records.update_source_choice(
+        lambda choice: choice.promotion.CopyFrom(last)
+    )
     await browser.data("PUT", "/instances", {"address": THIRD, "role": "seeding"})
     assert "seeded" in (await browser.refused("POST", PROMOTION, BEGIN | {"candidate": THIRD}))[1]
 
@@ -162,7 +164,7 @@ async def test_guard_may_start_promotion_only_if_source_is_unreachable_and_commi
         view = await browser.data("POST", "/binlog/syncer/guard/report", {"name": "g"})
         return view["reach"], view["reached_by"]
 
-    await records.amend(lambda choice: setattr(choice, "is_safe", True))
+    await records.update_source_choice(lambda choice: setattr(choice, "is_safe", True))
     assert (await browser.refused(*begin))[0] == 409 and await reach() == ("heard", [])
     await cut(pair, pair.n1)
     assert (await browser.refused(*begin))[0] == 409 and await reach() == ("reached", ["n2"])
@@ -171,14 +173,16 @@ async def test_guard_may_start_promotion_only_if_source_is_unreachable_and_commi
     assert (await browser.refused(*begin))[0] == 409 and await reach() == ("unknown", [])
     pair.transport.reach[pair.n2.node.id] = answering
     await cut(pair)
-    await records.amend(lambda choice: setattr(choice, "is_safe", False))
+    await records.update_source_choice(lambda choice: setattr(choice, "is_safe", False))
     assert "safe" in (await browser.refused(*begin))[1] and await reach() == ("lost", [])
     assert not pair.shared.state.choice.HasField("promotion")
-    await records.amend(lambda choice: setattr(choice, "is_safe", True))
+    await records.update_source_choice(lambda choice: setattr(choice, "is_safe", True))
     maintenance = "PUT", "/binlog/syncer/maintenance", {"seconds": 3600}
     await browser.data(*maintenance)
     assert "maintenance" in (await browser.refused(*begin))[1]
-    await records.amend(lambda choice: setattr(choice, "maintenance_until", 1))  # it has ended
+    await records.update_source_choice(
+        lambda choice: setattr(choice, "maintenance_until", 1)
+    )  # it has ended
     assert (await browser.data(*begin))["is_cut_off"]
     assert "under way" in (await browser.refused(*maintenance))[1]
 
@@ -217,7 +221,7 @@ async def test_dead_old_source_is_reported_down_after_failover_until_it_responds
         status = await browser.data("GET", "/binlog/syncer/status")
         return [each["step"] for each in status["problems"] if each["code"] == "instance-down"]
 
-    await receiver.records.amend(lambda choice: setattr(choice, "is_safe", True))
+    await receiver.records.update_source_choice(lambda choice: setattr(choice, "is_safe", True))
     await cut(pair, pair.n1, pair.n2)
     begun = await browser.data("POST", PROMOTION, BEGIN | {"by_guard": True, "is_lost": True})
     await browser.data("PUT", FAILOVER, {"to": SECOND, "promotion": begun["id"]})
@@ -278,7 +282,9 @@ async def test_primary_health_check_needs_no_token_and_works_on_the_metrics_port
 async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
     """The source can be changed as before, and a guard hears why it cannot act."""
     browser, state = Browser(pair.n1), pair.shared.state
-    state.members[pair.n2.node.id] = MemberAttributes(command_version=PROMOTION_VERSION - 1)
+    state.members[pair.n2.node.id] = MemberAttributes(
+        command_version=MIN_VERSION_FOR_PROMOTIONS - 1
+    )
     changes = pair.shared.changes
     for asked in (
         ("POST", PROMOTION, BEGIN),
@@ -291,8 +297,8 @@ async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
     assert "too old" in view["obstacle"] and pair.shared.changes == changes
     assert not (await browser.data("GET", "/binlog/syncer/status"))["keeps_promotions"]
     await browser.data("PUT", FAILOVER, {"to": SECOND})
-    assert state.choice.address == SECOND and state.to_record().version < PROMOTION_VERSION
+    assert state.choice.address == SECOND and state.to_record().version < MIN_VERSION_FOR_PROMOTIONS
 
-    state.members[pair.n2.node.id].command_version = PROMOTION_VERSION
+    state.members[pair.n2.node.id].command_version = MIN_VERSION_FOR_PROMOTIONS
     await browser.data("POST", PROMOTION, {"candidate": THIRD, "replaces": SECOND})
-    assert state.to_record().version == PROMOTION_VERSION
+    assert state.to_record().version == MIN_VERSION_FOR_PROMOTIONS

@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from kingbus.admin.failover.probe import classify_login_timeout
-from kingbus.admin.failover.reach import reach_of
+from kingbus.admin.failover.reach import combine_source_probe_results
 from kingbus.servers.wire.driver import LoginProgress
 
 ALIVE = ("writable", "read-only", "busy", "refuses")
@@ -22,7 +22,7 @@ def all_answers(voters):
 @pytest.mark.parametrize("voters", [1, 2, 3, 4, 5])
 def test_source_is_declared_unreachable_only_if_the_leader_and_a_majority_agree(voters):
     for answers in all_answers(voters):
-        found = reach_of(answers, leader="n0", voters=voters)
+        found = combine_source_probe_results(answers, leader="n0", voters=voters)
         alive = {name for name, answer in answers.items() if answer in ALIVE}
         silent = {name for name, answer in answers.items() if answer == "silent"}
         gone = {name for name, answer in answers.items() if answer in {"none", "frozen"}}
@@ -34,15 +34,17 @@ def test_source_is_declared_unreachable_only_if_the_leader_and_a_majority_agree(
         assert found.state != "reached" or alive or silent, answers
         if len(silent) == voters or len(alive) > voters / 2:
             assert found.state == "reached", answers
-        assert set(found.reached_by) <= alive and not (found.reached_by and "n0" in alive), answers
+        assert set(found.members_reaching_source) <= alive and not (
+            found.members_reaching_source and "n0" in alive
+        ), answers
         if "n0" in failed and len(alive) > voters / 2:
-            assert found.state == "reached" and found.reached_by, answers
+            assert found.state == "reached" and found.members_reaching_source, answers
         if found.state == "reached":
             assert found.is_read_only == ("read-only" in answers.values()), answers
         # A round ends at the first verdict, so a later answer must not have changed it.
         for late in answers:
             early = {name: answer for name, answer in answers.items() if name != late}
-            state = reach_of(early, leader="n0", voters=voters).state
+            state = combine_source_probe_results(early, leader="n0", voters=voters).state
             assert state in {"unknown", found.state}, (answers, late)
 
 
@@ -76,5 +78,7 @@ def test_login_timeout_marks_the_source_hung_only_if_an_open_connection_also_fai
 def test_minority_of_voters_cannot_declare_a_verified_source_unreachable(
     answers, state, is_unverified
 ):
-    found = reach_of(dict(zip("abc", answers, strict=False)), leader="a", voters=3)
-    assert (found.state, found.is_unverified) == (state, is_unverified)
+    found = combine_source_probe_results(
+        dict(zip("abc", answers, strict=False)), leader="a", voters=3
+    )
+    assert (found.state, found.is_restart_unverified) == (state, is_unverified)

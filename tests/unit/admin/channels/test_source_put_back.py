@@ -16,7 +16,7 @@ async def test_accept_gap_for_a_restored_source_is_refused_until_it_is_ahead_of_
 
     def apply(command: Command) -> None:
         shared.index += 1
-        assert shared.state.apply(shared.index, command).accepted
+        assert shared.state.apply(shared.index, command).is_accepted
 
     apply(Command(receiver_session=ReceiverSession(epoch=1, source_uuid=A)))
     lost = GtidSet.parse(f"{A}:6-9")

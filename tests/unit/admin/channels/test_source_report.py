@@ -20,7 +20,7 @@ from tests.support.relay_logs import gtids
 class Leader:
     """It pulls from the second of two addresses."""
 
-    quiet_at = skipped = None
+    last_idle_heartbeat_time = skipped_binlog_range = None
 
     def __init__(self) -> None:
         self.state = RelayState()
@@ -57,13 +57,13 @@ async def test_pending_gtids_are_queried_only_from_the_current_source(
 ) -> None:
     """With what it is still committing."""
     leader = Leader()
-    assert (await leader.report()).coming == gtids("a:3-4")
+    assert (await leader.report()).gtids_still_to_receive == gtids("a:3-4")
     for leader.uuid in ("b", ""):
         await trio.sleep(1)
         assert await leader.report() == SourceReport()
     assert set(leader.asked) == {"db:1"}
     leader.state.choice, leader.uuid = SourceChoice(address="new:1", server_uuid="b"), "b"
-    assert (await leader.report()).coming and leader.asked[-1] == "new:1"
+    assert (await leader.report()).gtids_still_to_receive and leader.asked[-1] == "new:1"
 
 
 async def test_concurrent_requests_for_the_sources_gtid_set_share_one_query(

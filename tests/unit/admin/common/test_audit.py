@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, Audit, redact_request_body
+from kingbus.admin.common.audit import REPEATS_PER_MINUTE_MAX, AuditLogWriter, redact_request_body
 from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
 from kingbus.state.audit import LINES_MAX
 from kingbus.state.command import encode
@@ -121,7 +121,7 @@ async def test_an_oversized_audit_entry_is_truncated_and_stored(pair: Pair) -> N
     """Every text is cut, so that no line is refused for its size."""
     long = "\U0001f600" * 5000
     body = json.dumps({str(number): "x" * 90 for number in range(9)})
-    await pair.n2.operations.audit.note(
+    await pair.n2.operations.audit.record_request(
         who=long, address="1.2.3.4", action=long, details=body, refusal=long
     )
     (line,) = pair.n1.operations.audit.last(10)
@@ -143,7 +143,9 @@ async def test_audit_rate_limit_for_refusals_applies_even_if_the_statements_diff
     """In SQL the client chooses the names in an action."""
     audit = pair.n2.operations.audit
     for number in range(REPEATS_PER_MINUTE_MAX + 5):
-        await audit.note(who="ana", address="", action=f"DROP USER 'a{number}'", refusal="1227")
+        await audit.record_request(
+            who="ana", address="", action=f"DROP USER 'a{number}'", refusal="1227"
+        )
     assert len(audit.last(100)) == REPEATS_PER_MINUTE_MAX
 
 
@@ -153,7 +155,7 @@ async def test_audit_entries_for_refused_requests_are_limited_per_day(
 ) -> None:
     """However slowly they come. Changes are still replicated, and refusals again the next day."""
     now = time.time()
-    audit = Audit(
+    audit = AuditLogWriter(
         node="n2",
         held=lambda: pair.shared.state.audit,
         forward=pair.n2.operations.forward,
@@ -162,10 +164,12 @@ async def test_audit_entries_for_refused_requests_are_limited_per_day(
     )
     for number in range(kept + 20):
         now += 60
-        await audit.note(who=f"u{number % callers}", address="", action="GRANT", refusal="1227")
-    await audit.note(who="u0", address="", action="GRANT")
+        await audit.record_request(
+            who=f"u{number % callers}", address="", action="GRANT", refusal="1227"
+        )
+    await audit.record_request(who="u0", address="", action="GRANT")
     now += 86_400
-    await audit.note(who="u0", address="", action="GRANT", refusal="1227")
+    await audit.record_request(who="u0", address="", action="GRANT", refusal="1227")
     assert [line.done for line in audit.last(LINES_MAX)] == [*[False] * kept, True, False]
 
 
@@ -190,9 +194,9 @@ async def test_audit_entries_are_queued_until_they_can_be_replicated(
     assert (await browser.ask("PUT", "/binlog/syncer/stop", headers=ADMIN)).status_code == 503
     pair.shared.leader_id = leader
     assert await lines(browser) == []
-    await pair.n2.operations.audit.store()
+    await pair.n2.operations.audit.flush_queued_lines()
     assert [refusal for *_, refusal in await lines(browser)] == ["", "no leader"]
-    await pair.n2.operations.audit.store()
+    await pair.n2.operations.audit.flush_queued_lines()
     assert len(await lines(browser)) == 2
 
 

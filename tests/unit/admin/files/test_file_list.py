@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kingbus.admin.files import file_list
-from kingbus.admin.files.file_list import FileLists
+from kingbus.admin.files.file_list import BinlogFileLister
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.state import packed_sets
@@ -31,14 +31,14 @@ def state_with(count: int) -> RelayState:
         file = BinlogFile(f"binlog.{number:06d}", UUID_A, state.executed.copy())
         file.transaction(number)
         meta, raw = cutter.cut(file, packets_of(file.events))
-        assert state.apply(state.index + 1, batch_command(meta), packet_bytes=len(raw)).accepted
+        assert state.apply(state.index + 1, batch_command(meta), packet_bytes=len(raw)).is_accepted
     return state
 
 
 async def listed(
-    lists: FileLists, state: RelayState, *, with_sets: bool = True
+    lists: BinlogFileLister, state: RelayState, *, with_sets: bool = True
 ) -> list[str | None]:
-    pieces = [each async for each in lists.held(state, None, gtids=with_sets)]
+    pieces = [each async for each in lists.list_local_files(state, None, gtids=with_sets)]
     assert all(pieces)
     return [file.previous_gtids for piece in pieces for file in piece]
 
@@ -48,14 +48,14 @@ async def test_each_file_lists_its_previous_gtids(
     at_once: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(file_list, "FILES_AT_ONCE", at_once)
-    state, lists = state_with(5), FileLists()
+    state, lists = state_with(5), BinlogFileLister()
     wanted = ["", *(str(gtids(f"a:1-{number}")) for number in range(1, 5))]
     assert await listed(lists, state) == wanted
     assert await listed(lists, state) == wanted
     assert await listed(lists, state, with_sets=False) == [None] * 5
 
     purge = Purge(first_index=state.file(3).first_index)
-    assert state.apply(state.index + 1, Command(purge=purge)).accepted
+    assert state.apply(state.index + 1, Command(purge=purge)).is_accepted
     assert await listed(lists, state) == wanted[2:]
 
 
@@ -63,7 +63,7 @@ async def test_file_list_decodes_gtids_of_closed_binlogs_only_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only the open one is decoded for the second list."""
-    state, lists = state_with(5), FileLists()
+    state, lists = state_with(5), BinlogFileLister()
     await listed(lists, state)
     decoded = []
 
@@ -89,11 +89,11 @@ async def test_cached_gtid_strings_are_dropped_with_their_archived_file(
             made.append(self)
             return GtidSet()
 
-    archive, lists = FakeArchive(), FileLists()
+    archive, lists = FakeArchive(), BinlogFileLister()
     held = [FakeArchivedFile(before=Counted())]
     for files in (held, held, [], held):
         monkeypatch.setattr(archive, "files", lambda files=files: files)
-        assert len([each async for each in lists.archived(archive)]) == len(files)
+        assert len([each async for each in lists.list_archived_files(archive)]) == len(files)
     assert len(made) == 2
 
 
@@ -102,13 +102,13 @@ async def test_files_purged_during_a_listing_are_omitted(
 ) -> None:
     monkeypatch.setattr(file_list, "FILES_AT_ONCE", 1)
     monkeypatch.setattr(packed_sets, "PACKED_FROM_BYTES", 0)  # as if the sets were large
-    state, lists = state_with(5), FileLists()
+    state, lists = state_with(5), BinlogFileLister()
     names = []
-    async for piece in lists.held(state, None):
+    async for piece in lists.list_local_files(state, None):
         names += [file.name for file in piece]
         if len(names) == 1:
             purge = Purge(first_index=state.file(4).first_index)
-            assert state.apply(state.index + 1, Command(purge=purge)).accepted
+            assert state.apply(state.index + 1, Command(purge=purge)).is_accepted
     assert names == ["binlog.000001", "binlog.000004", "binlog.000005"]
 
 

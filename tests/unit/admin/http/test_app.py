@@ -17,7 +17,7 @@ from kingbus.admin.http.access import (
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import NotLeaderError
-from kingbus.node.lag import Lag
+from kingbus.node.lag import MemberLag
 from kingbus.node.status import CatchUpProgress
 from kingbus.pb.command_pb2 import (
     Command,
@@ -655,7 +655,7 @@ async def test_readiness_probe_depends_on_member_lag(pair: Pair) -> None:
 async def test_readiness_probe_returns_503_until_the_member_has_caught_up(pair: Pair) -> None:
     """It is healthy all the same: a restart would only delay it."""
     browser = Browser(pair.n2)
-    pair.n2.node.lag.value = Lag(has_caught_up=False)
+    pair.n2.node.lag.value = MemberLag(has_caught_up=False)
     refused = await browser.refused("GET", "/ready")
     assert refused == (503, "this node has not caught up with the leader")
     with pytest.raises(UnavailableError) as raised:
@@ -664,7 +664,7 @@ async def test_readiness_probe_returns_503_until_the_member_has_caught_up(pair: 
     assert not pair.n2.operations.node.is_ready
     await browser.data("GET", "/health")
     pair.n1.receiver.now.seconds_behind_source = 3
-    pair.n2.node.lag.value = Lag(seconds=2)
+    pair.n2.node.lag.value = MemberLag(seconds=2)
     assert (await browser.data("GET", "/ready?lag_seconds=5"))["lag_seconds"] == 5.0
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from kingbus.admin.http import connection
 from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
 from kingbus.inputs.addresses import Address
-from kingbus.net.connection_limits import ConnectionLimiter, Limits
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
 from tests.support.admin.http_server import serving
 
 UPGRADE = (
@@ -148,7 +148,9 @@ async def test_client_disconnect_is_detected_while_the_handler_is_running() -> N
 
 async def test_idle_connections_are_evicted_at_the_connection_limit() -> None:
     """The one that has said nothing for the longest goes; who is being answered stays."""
-    limiter = ConnectionLimiter("admin", Limits(total=3, each_address=3, unauthenticated=3))
+    limiter = ConnectionLimiter(
+        "admin", ConnectionLimits(total=3, per_client_address=3, unauthenticated=3)
+    )
     async with serving(limiter) as address:
         silent = [await trio.open_tcp_stream(address.host, address.port) for _ in range(6)]
         assert (await ask(address, GET)).startswith(b"HTTP/1.1 200 ")

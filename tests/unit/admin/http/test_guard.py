@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from kingbus.accounts.users import new_user
 from kingbus.admin.api.replies import JournalData
 from kingbus.admin.http.access import CERTIFICATE_FAULT_SCOPE_KEY, AccessSettings, AsgiApp, Message
-from kingbus.admin.http.answers import success
+from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.app import create_app
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command, UserChanges
 from kingbus.state.command import encode
@@ -86,7 +86,7 @@ def test_no_body_breaks_the_audit(bodies: list[str]) -> None:
 
 def test_a_reply_containing_invalid_unicode_is_still_serialized() -> None:
     line = JournalData(id=1, time="", kind="", subject="", state="", text="")
-    reply = success([line.model_copy(update={"text": "/data/\udce4"})])
+    reply = build_success_response([line.model_copy(update={"text": "/data/\udce4"})])
     assert json.loads(bytes(reply.body))["data"][0]["text"] == "/data/\\udce4"
 
 
@@ -137,8 +137,8 @@ async def test_event_stream_closes_when_the_viewers_account_changes_or_is_droppe
         "headers": [(b"authorization", b"Bearer ana:first")],
         CERTIFICATE_FAULT_SCOPE_KEY: lambda: fault,
     }
-    await create_app(member.operations, version="1", access=AccessSettings(is_open=False))(
-        scope, receive, send
-    )
+    await create_app(
+        member.operations, version="1", access=AccessSettings(skips_authentication=False)
+    )(scope, receive, send)
     assert events == 4
     assert sent[-1] == {"type": "http.response.body", "body": b"", "more_body": False}

@@ -14,7 +14,7 @@ from kingbus.accounts.users import new_user
 from kingbus.admin.http import tls as http_tls
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.net.connection_limits import ConnectionLimiter, Limits
+from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
 from kingbus.pb.command_pb2 import Command, UserChanges
 from kingbus.security.certificate_files import (
     read_authorities,
@@ -178,7 +178,7 @@ async def test_certificates_on_a_revocation_list_are_refused(tmp_path: Path) -> 
     authorities = read_authorities_of_clients(file)
     authorities.load_into(context)
     context.verify_mode = ssl.CERT_REQUIRED
-    revoked = Revocations().with_revocation_lists(authorities.lists)
+    revoked = Revocations().with_revocation_lists(authorities.revocation_lists)
     async with serving(context, revoked=lambda: revoked) as address:
         for client, status in zip(clients, (403, 200), strict=True):
             shown = ssl.create_default_context(cafile=file)
@@ -189,7 +189,9 @@ async def test_certificates_on_a_revocation_list_are_refused(tmp_path: Path) -> 
 async def test_idle_unauthenticated_connections_do_not_block_other_clients(tmp_path: Path) -> None:
     """A port that is full of half handshakes closes the oldest for a new client."""
     context = read_certificate_and_key(*issue(tmp_path)).server_context()
-    async with serving(context, limiter=ConnectionLimiter("http", Limits.of(4))) as address:
+    async with serving(
+        context, limiter=ConnectionLimiter("http", ConnectionLimits.from_total(4))
+    ) as address:
         silent = [await trio.open_tcp_stream(address.host, address.port) for _ in range(12)]
         assert (await get(address, trusting(tmp_path))).text == "fine"
         for each in silent:

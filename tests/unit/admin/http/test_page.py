@@ -103,7 +103,7 @@ def summaries():
     ],
 )
 def test_status_page_renders_an_audit_log_entry_as_a_readable_sentence(summaries, line, sentence):
-    (event,) = events.lately([CHANGE.model_copy(update=line)], [], summaries)
+    (event,) = events.merge_recent_events([CHANGE.model_copy(update=line)], [], summaries)
     assert event["text"] == sentence
 
 
@@ -119,18 +119,22 @@ def test_status_page_merges_audit_and_journal_entries_newest_first(summaries):
         id=1, time="2026-01-01T00:00:02Z", kind="member", subject="n1", state="up", text="n1 is up"
     )
     refused = CHANGE.model_copy(update={"time": "2026-01-01T00:00:03Z", "done": False})
-    kinds = [each["kind"] for each in events.lately([CHANGE, refused], [event], summaries)]
+    kinds = [
+        each["kind"] for each in events.merge_recent_events([CHANGE, refused], [event], summaries)
+    ]
     assert kinds == ["refusal", "member", "change"]
     over = event.model_copy(update={"state": "over", "text": "n1: the disk is full"})
-    assert events.lately([], [over], {})[0]["text"] == "resolved: n1: the disk is full"
-    assert len(events.lately([CHANGE] * 99, [event], {})) == events.PAGE_EVENTS_MAX
+    assert events.merge_recent_events([], [over], {})[0]["text"] == "resolved: n1: the disk is full"
+    assert (
+        len(events.merge_recent_events([CHANGE] * 99, [event], {})) == events.STATUS_PAGE_EVENTS_MAX
+    )
 
 
 def test_status_page_hides_routine_server_monitoring_reports_unless_they_were_refused(summaries):
     sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
     refused = sighting.model_copy(update={"done": False})
     assert sighting.action in summaries
-    told = events.lately([sighting, refused, CHANGE], [], summaries)
+    told = events.merge_recent_events([sighting, refused, CHANGE], [], summaries)
     assert [each["kind"] for each in told] == ["change", "refusal"]
 
 

@@ -14,7 +14,7 @@ from kingbus.accounts.users import (
 )
 from kingbus.admin.common.catch_up import LaggingError
 from kingbus.admin.http.access import AccessSettings
-from kingbus.admin.http.page.routes import files as page_files
+from kingbus.admin.http.page.routes import load_static_files as page_files
 from kingbus.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges
 from kingbus.state.command import encode
 from tests.support.admin.api_client import Browser
@@ -199,14 +199,14 @@ async def test_api_requires_no_authentication_if_no_tokens_are_configured() -> N
 async def test_accounts_alone_can_protect_the_api_without_a_token() -> None:
     """Without a token, but not open either."""
     pair = await with_users(new_user("ana", PASSWORD, ("monitor",)))
-    browser = Browser(pair.n1, AccessSettings(is_open=False))
+    browser = Browser(pair.n1, AccessSettings(skips_authentication=False))
     for authorization, status in (("", 401), ("Bearer x", 401), (f"Bearer ana:{PASSWORD}", 200)):
         reply = await browser.ask("GET", "/status", headers={"authorization": authorization})
         assert reply.status_code == status
         assert ("there is no administrator yet" in reply.text) == (status == 401)
     assert (await browser.ask("GET", "/health")).status_code == 200
     pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
-    reply = await Browser(pair.n1, AccessSettings(is_open=False)).ask("GET", "/status")
+    reply = await Browser(pair.n1, AccessSettings(skips_authentication=False)).ask("GET", "/status")
     assert (reply.status_code, reply.json().get("hint")) == (401, None)
 
 

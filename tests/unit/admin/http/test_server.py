@@ -19,7 +19,7 @@ async def test_metrics_are_served_and_refreshed() -> None:
         nonlocal refreshed
         refreshed += 1
         metrics.STORAGE_RESERVE_BYTES.set(4711)
-        return metrics.exposition()
+        return metrics.render_prometheus_text()
 
     opened = listen(LOOPBACK, what="metrics-addr")
     url = f"http://{bound_address(opened)}"

@@ -26,8 +26,8 @@ from kingbus.replicas.connections import ReplicaStatus
 from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE, Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
-from kingbus.sql.queries import Session, answer
-from kingbus.sql.statements import parse
+from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.statements import parse_sql_statement
 from tests.support.admin.fakes import Pair
 from tests.support.password_collector import PasswordCollector
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
@@ -228,8 +228,10 @@ async def test_only_operators_and_admins_can_send_the_stored_password_by_sql(
         with scene.watched(sql):
             for each in (sql, "START REPLICA"):
                 with contextlib.suppress(MySQLError):
-                    kinds.add(type(parse(each)))
-                    await answer(each, session=session, connections=MemoryConnections())
+                    kinds.add(type(parse_sql_statement(each)))
+                    await execute_sql_statement(
+                        each, session=session, connections=MemoryConnections()
+                    )
     assert kinds == set(get_args(AdminStatement))
     assert scene.server.has(STORED) == (right in {"operate", "admin"})
 

@@ -7,24 +7,24 @@ from kingbus.admin.failover.guards import FormerSourceState
 from kingbus.admin.failover.promotion_evidence import ObservedPromotion
 from kingbus.admin.journal.failovers import (
     GUARD_REASONS_WAIT_SECONDS,
-    LOGGED_CALL_OFFS_MAX,
+    LOGGED_CANCELLED_PROMOTIONS_MAX,
     PromotionJournal,
 )
 from kingbus.admin.journal.news import (
     FORGET_SUBJECT_AFTER_SECONDS,
     KIND_SOURCE,
-    ChangeTracker,
-    Observation,
+    JournalChangeDetector,
+    JournalObservation,
     build_journal_lines,
 )
 from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion
 from kingbus.source.monitor.monitor import SessionState
-from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, Instance
+from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, DatabaseInstance
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD
 from tests.support.admin.fakes import Pair
 
-OLD = Instance(address="old:1", role=ROLE_FORMER_SOURCE)
+OLD = DatabaseInstance(address="old:1", role=ROLE_FORMER_SOURCE)
 REASONS = ["new:1 is chosen as the only fit candidate", "third:1 is not chosen: it is suspect"]
 FENCED = [FencedServer(address="old:1")]
 
@@ -36,12 +36,12 @@ def record(state: str, time: int = 102, **more: object) -> Promotion:
 
 def witnessed(state: str, **more: object) -> ObservedPromotion:
     return ObservedPromotion(
-        record=record(state, **more),
-        noticed_at=102,
-        is_witnessed=True,
-        loss="nobody reaches it",
-        alive_at=100.5,
-        guards_reasons=REASONS,
+        promotion_record=record(state, **more),
+        first_noticed_at=102,
+        was_begun_on_this_leader=True,
+        source_loss_reason="nobody reaches it",
+        old_source_last_alive_at=100.5,
+        guard_candidate_reasons=REASONS,
     )
 
 
@@ -57,7 +57,7 @@ class Journal:
         return self._add(list(story.observe_promotion_steps([found], [], "")), now)
 
     def old_source(
-        self, last: Promotion, entry: Instance | None, seen: FormerSourceState
+        self, last: Promotion, entry: DatabaseInstance | None, seen: FormerSourceState
     ) -> list[str]:
         now = self.lines[-1].time / 1e6 + 60
         story = PromotionJournal(self.channel, self.lines, now)
@@ -65,8 +65,8 @@ class Journal:
             list(story.observe_old_sources(last, filter(None, [entry]), {"old:1": seen})), now
         )
 
-    def _add(self, observed: list[Observation], now: float) -> list[str]:
-        news = ChangeTracker(self.lines).of(KIND_SOURCE, observed, now)
+    def _add(self, observed: list[JournalObservation], now: float) -> list[str]:
+        news = JournalChangeDetector(self.lines).find_changed_states(KIND_SOURCE, observed, now)
         added = build_journal_lines(news, self.lines[-1].time if self.lines else 0, now)
         self.lines += added
         return [each.text for each in added]
@@ -91,7 +91,7 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
 
 
 def test_journal_orders_the_receiver_status_event_before_or_after_the_source_switch() -> None:
-    pulling = Observation(kind=KIND_SOURCE, subject="", state="any", text="")
+    pulling = JournalObservation(kind=KIND_SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
         told = PromotionJournal("", (), 104).observe_promotion_steps(
             [witnessed("done")], [pulling], address
@@ -103,16 +103,16 @@ def test_new_leader_computes_failover_write_downtime_from_the_old_leaders_journa
     journal = Journal("orders")
     journal.promotion(witnessed("begun"), 102)
     promoted, pause = journal.promotion(
-        ObservedPromotion(record=record("done", 110), noticed_at=115), 115
+        ObservedPromotion(promotion_record=record("done", 110), first_noticed_at=115), 115
     )
     assert promoted == "channel orders: a guard promoted new:1 in place of old:1"
     assert "at most 10.5 s, from the last known sign of life of old:1" in pause
 
 
 def test_journal_waits_for_the_guard_to_explain_its_candidate_choice_then_times_out() -> None:
-    found = ObservedPromotion(record=record("done"), noticed_at=105)
+    found = ObservedPromotion(promotion_record=record("done"), first_noticed_at=105)
     assert Journal().promotion(found, 105) == []
-    assert Journal().promotion(replace(found, guards_reasons=REASONS), 105)[:2] == REASONS
+    assert Journal().promotion(replace(found, guard_candidate_reasons=REASONS), 105)[:2] == REASONS
     chosen, _, pause = Journal().promotion(found, 105 + GUARD_REASONS_WAIT_SECONDS)
     assert chosen == "new:1 is chosen for reasons that only the guard's output shows"
     assert pause.endswith("when writes stopped is not known")
@@ -120,7 +120,9 @@ def test_journal_waits_for_the_guard_to_explain_its_candidate_choice_then_times_
 
 
 def test_journal_uses_the_leaders_failover_reasons_if_an_older_guard_sends_none() -> None:
-    found = replace(witnessed("begun"), guards_reasons=(), leaders_reasons=REASONS)
+    found = replace(
+        witnessed("begun"), guard_candidate_reasons=(), leader_candidate_reasons=REASONS
+    )
     assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
 
 
@@ -128,22 +130,22 @@ def test_failover_write_downtime_includes_an_earlier_unfinished_promotion() -> N
     journal = Journal()
     journal.promotion(witnessed("switched"), 102)
     second = witnessed("done", id=9, time=120, replaces="new:1", unfinished=record("switched"))
-    pause = journal.promotion(replace(second, alive_at=115), 130)[-1]
+    pause = journal.promotion(replace(second, old_source_last_alive_at=115), 130)[-1]
     assert "at most 20.5 s, from the last known sign of life of old:1" in pause
 
 
 def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> None:
     journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
     assert journal.promotion(
-        ObservedPromotion(record=begun, noticed_at=90, fenced_at=101.5), 102
+        ObservedPromotion(promotion_record=begun, first_noticed_at=90, fenced_at=101.5), 102
     ) == [
         "new:1 is chosen by an operator",
         "the promotion makes old:1 read-only",
     ]
     done = record("done", by_guard=False, fenced=FENCED)
-    pause = journal.promotion(ObservedPromotion(record=done, noticed_at=103, ended_at=102.0), 103)[
-        -1
-    ]
+    pause = journal.promotion(
+        ObservedPromotion(promotion_record=done, first_noticed_at=103, ended_at=102.0), 103
+    )[-1]
     assert pause.startswith("writes paused for at most 0.5 s, from the fence of the old source")
     assert journal.old_source(done, OLD, "") == [
         "the old source old:1 is fenced: it is read-only, and no replica yet"
@@ -153,9 +155,9 @@ def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> 
 def test_write_downtime_start_is_unknown_if_the_old_source_was_already_read_only() -> None:
     fenced = [FencedServer(address="old:1", were_on=["read_only"])]
     done = record("done", by_guard=False, fenced=fenced)
-    pause = Journal().promotion(ObservedPromotion(record=done, noticed_at=90, fenced_at=101), 103)[
-        -1
-    ]
+    pause = Journal().promotion(
+        ObservedPromotion(promotion_record=done, first_noticed_at=90, fenced_at=101), 103
+    )[-1]
     assert pause.endswith("when writes stopped is not known")
 
 
@@ -163,7 +165,7 @@ def test_repeated_failed_promotions_are_journaled_only_up_to_a_limit() -> None:
     journal = Journal()
     told = [journal.promotion(witnessed("called-off", id=at), 102 + at) for at in range(1, 50)]
     assert told[0][-1] == "the promotion of new:1 was called off"
-    assert sum(map(bool, told)) == LOGGED_CALL_OFFS_MAX
+    assert sum(map(bool, told)) == LOGGED_CANCELLED_PROMOTIONS_MAX
     assert len(journal.promotion(witnessed("done", id=50), 160)) == 5
 
 
@@ -187,7 +189,7 @@ def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promo
 
 def test_rewind_journal_entry_names_the_gtids_and_the_saved_binlog_copy() -> None:
     report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
-    (told,) = PromotionJournal("", (), 0).rewinds([report])
+    (told,) = PromotionJournal("", (), 0).observe_undone_transactions([report])
     assert told.text == (
         "old:1 was rewound by 2 transactions that no other server has (a:8-9); "
         "a copy is in /saved/a.binlog"
@@ -200,9 +202,11 @@ async def test_leader_records_the_reasons_and_timing_of_each_replica_promotion()
     browser, evidence = Browser(pair.n2), pair.n1.channel.source.promotions.evidence
     await Browser(pair.n1).data("PUT", "/binlog/syncer/start", CANDIDATES)
     receiver = pair.n1.receiver
-    await receiver.records.choose(receiver.records.choice(pair.shared.state.source_config))
+    await receiver.records.store_source_choice(
+        receiver.records.choice(pair.shared.state.source_config)
+    )
     receiver.session = SessionState(is_running=True)
-    assert not evidence.latest()
+    assert not evidence.recent_promotions()
     receiver.session = SessionState(failures=1)
     for candidate in (SECOND, THIRD):
         body = {"candidate": candidate, "replaces": FIRST, "reasons": [candidate]}
@@ -212,8 +216,8 @@ async def test_leader_records_the_reasons_and_timing_of_each_replica_promotion()
     for state in ("calling-off", "called-off"):
         await browser.data("PUT", "/binlog/syncer/promotion", {"id": begun["id"], "state": state})
     await browser.data("POST", "/binlog/syncer/promotion", {"candidate": THIRD, "replaces": FIRST})
-    first, second = evidence.latest()
-    assert (first.record.state, first.guards_reasons) == ("called-off", [SECOND])
-    assert first.loss == "it does not answer the operator's command"
-    assert 0 < first.alive_at <= first.ended_at
-    assert (second.record.state, second.loss) == ("begun", "")
+    first, second = evidence.recent_promotions()
+    assert (first.promotion_record.state, first.guard_candidate_reasons) == ("called-off", [SECOND])
+    assert first.source_loss_reason == "it does not answer the operator's command"
+    assert 0 < first.old_source_last_alive_at <= first.ended_at
+    assert (second.promotion_record.state, second.source_loss_reason) == ("begun", "")

@@ -7,17 +7,17 @@ import trio
 
 from kingbus.admin.journal import observations as facts
 from kingbus.admin.journal.news import (
-    COMBINED_REPLICAS_MIN,
     FORGET_SUBJECT_AFTER_SECONDS,
     KIND_LEADER,
     KIND_MEMBER,
     KIND_PURGE,
     KIND_REPLICA,
     KIND_WARNING,
-    PURGE_PAUSE_SECONDS,
+    PURGE_ENTRY_INTERVAL_SECONDS,
+    REPLICAS_NAMED_PER_ENTRY_MAX,
     SUBJECT_LINES_PER_MINUTE_MAX,
-    ChangeTracker,
-    Observation,
+    JournalChangeDetector,
+    JournalObservation,
     build_journal_lines,
 )
 from kingbus.admin.journal.webhook import Webhook
@@ -31,44 +31,44 @@ from kingbus.state.retention import ReplicaRetentionNeed
 from tests.support.admin.fakes import FakeReceiverStatus, FakeStatus
 from tests.support.memory_node import eventually
 
-UP = Observation(kind=KIND_MEMBER, subject="n2", state="up", text="n2 is up")
-DOWN = replace(UP, state="down", text="n2 is down", usual=False)
-WARNED = Observation(
+UP = JournalObservation(kind=KIND_MEMBER, subject="n2", state="up", text="n2 is up")
+DOWN = replace(UP, state="down", text="n2 is down", is_normal_state=False)
+WARNED = JournalObservation(
     kind=KIND_WARNING,
     subject="n1",
     state="on",
     text="n1: 7 s ahead",
-    usual=False,
+    is_normal_state=False,
     code="clock-differs",
 )
 
 
 def told(
-    news: ChangeTracker, kind: str, facts: Sequence[Observation], now: float = 0.0
+    news: JournalChangeDetector, kind: str, facts: Sequence[JournalObservation], now: float = 0.0
 ) -> list[str]:
     """The states that get a line, which is then stored."""
-    found = news.of(kind, facts, now)
-    news.note(found, now)
+    found = news.find_changed_states(kind, facts, now)
+    news.mark_as_recorded(found, now)
     return [each.state for each in found]
 
 
 def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     """What is as ever is told once it has changed, and each state once."""
-    news = ChangeTracker(())
+    news = JournalChangeDetector(())
     assert told(news, KIND_MEMBER, [UP]) == []
     assert told(news, KIND_MEMBER, [DOWN], 1) == ["down"]
     assert told(news, KIND_MEMBER, [DOWN], 2) == []
-    assert told(ChangeTracker(()), KIND_MEMBER, [DOWN]) == ["down"]
+    assert told(JournalChangeDetector(()), KIND_MEMBER, [DOWN]) == ["down"]
     assert told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
 def test_new_leader_journals_state_changes_missed_during_the_election_without_duplicates() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = build_journal_lines([DOWN, WARNED], 0, 100.0)
-    news = ChangeTracker(lines)
+    news = JournalChangeDetector(lines)
     assert told(news, KIND_MEMBER, [DOWN], 101) == []
     assert told(news, KIND_WARNING, [replace(WARNED, text="n1: 12 s behind")], 101) == []
-    assert told(ChangeTracker(lines), KIND_MEMBER, [UP], 101) == ["up"]
+    assert told(JournalChangeDetector(lines), KIND_MEMBER, [UP], 101) == ["up"]
 
 
 async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
@@ -93,20 +93,24 @@ async def test_an_invalid_webhook_host_name_causes_a_warning() -> None:
 
 def test_journal_event_that_failed_to_be_stored_is_retried_at_the_next_poll() -> None:
     """A line that could not be stored comes with the next look."""
-    news = ChangeTracker(())
-    assert news.of(KIND_MEMBER, [DOWN], 0) == news.of(KIND_MEMBER, [DOWN], 1) == [DOWN]
+    news = JournalChangeDetector(())
+    assert (
+        news.find_changed_states(KIND_MEMBER, [DOWN], 0)
+        == news.find_changed_states(KIND_MEMBER, [DOWN], 1)
+        == [DOWN]
+    )
 
 
 def test_journal_records_member_removals_and_cleared_warnings() -> None:
     """Of members that were removed, and of warnings, unless the member does not answer."""
-    news = ChangeTracker(())
+    news = JournalChangeDetector(())
     assert told(news, KIND_WARNING, [WARNED]) == ["on"]
-    assert news.of(KIND_WARNING, [], 1, silent={"n1"}) == []
+    assert news.find_changed_states(KIND_WARNING, [], 1, silent={"n1"}) == []
     assert told(news, KIND_WARNING, [], 2) == ["over"]
     assert told(news, KIND_WARNING, [], 3) == []
     assert told(news, KIND_WARNING, [WARNED], 4) == ["on"]
     told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 5)
-    texts = [each.text for each in news.of(KIND_MEMBER, [], 6)]
+    texts = [each.text for each in news.find_changed_states(KIND_MEMBER, [], 6)]
     assert texts == ["n2 was removed from the cluster", "n3 was removed from the cluster"]
     assert told(news, KIND_MEMBER, [], 6) == ["removed", "removed"]
     assert told(news, KIND_MEMBER, [], 7 + FORGET_SUBJECT_AFTER_SECONDS) == []
@@ -119,11 +123,13 @@ def test_a_joining_member_is_not_journaled_as_down_before_it_has_joined() -> Non
         for number in (1, 2)
     )
     cluster = Cluster(cluster_id=1, index=1, members=members)
-    news, texts = ChangeTracker(()), []
+    news, texts = JournalChangeDetector(()), []
     for up, announced in (({1}, ()), ({1, 2}, (2,)), ({1}, (2,))):
         status = FakeStatus(1, "leader", 1, 10, up=frozenset(up))
-        found = news.of(KIND_MEMBER, list(facts.members(cluster, status, announced)), 0)
-        news.note(found, 0)
+        found = news.find_changed_states(
+            KIND_MEMBER, list(facts.members(cluster, status, announced)), 0
+        )
+        news.mark_as_recorded(found, 0)
         texts += [each.text for each in found]
     assert texts == ["n2 has joined the cluster", "n2 is down"]
 
@@ -134,7 +140,7 @@ def test_journaled_receiver_error_contains_the_source_address_only_once() -> Non
     state.source_config = SourceConfig(addresses=["h:1"])
     for error in ("h:1: Connection refused", "Connection refused"):
         receiver = FakeReceiverStatus(status="connecting", error=error, address="h:1")
-        (fact,) = facts.source("", state, receiver)
+        (fact,) = facts.observe_replication_state("", state, receiver)
         assert fact.text == "h:1: Connection refused"
 
 
@@ -142,7 +148,7 @@ def test_starting_receiver_is_not_journaled_as_stopped() -> None:
     state = RelayState()
     for started, expected in ((True, ""), (False, "stopped")):
         state.source_config = SourceConfig(addresses=["h:1"], started=started)
-        (fact,) = facts.source("", state, FakeReceiverStatus(status="stopped"))
+        (fact,) = facts.observe_replication_state("", state, FakeReceiverStatus(status="stopped"))
         assert fact.state == expected
 
 
@@ -151,45 +157,49 @@ def test_journal_distinguishes_replicas_on_the_same_host_by_uuid() -> None:
         ReplicaRetentionNeed(replica=uuid, index=1, seen_seconds_ago=0, host=host)
         for uuid, host in (("a", "db1"), ("b", "db1"), ("c", "db2"))
     ]
-    seen = [SeenReplica(need=each, bytes_left=1, seconds_left=None) for each in needs]
+    seen = [
+        SeenReplica(retention_need=each, bytes_until_file_purged=1, seconds_until_file_purged=None)
+        for each in needs
+    ]
     observed = facts.replicas(seen, {0: ""}, None)
     assert [each.name for each in observed] == ["db1 (a)", "db1 (b)", "db2"]
 
 
 def test_journal_entries_for_a_flapping_member_are_rate_limited() -> None:
     """A few lines a minute about each subject; the last state is told in the end."""
-    news = ChangeTracker(())
+    news = JournalChangeDetector(())
     looks = [told(news, KIND_MEMBER, [(UP, DOWN)[at % 2]], at) for at in range(59)]
     assert sum(map(len, looks)) == SUBJECT_LINES_PER_MINUTE_MAX
     assert told(news, KIND_MEMBER, [UP], 200) + told(news, KIND_MEMBER, [DOWN], 201) != []
     purges = [
-        Observation(kind=KIND_PURGE, subject="", state=f"binlog.{at}", text="") for at in range(100)
+        JournalObservation(kind=KIND_PURGE, subject="", state=f"binlog.{at}", text="")
+        for at in range(100)
     ]
-    news = ChangeTracker(())
+    news = JournalChangeDetector(())
     told(news, KIND_PURGE, purges[:1])
     assert [at for at in range(1, 100) if told(news, KIND_PURGE, [purges[at]], at * 20)] == [
         1,
-        1 + int(PURGE_PAUSE_SECONDS) // 20,
-        1 + 2 * int(PURGE_PAUSE_SECONDS) // 20,
-        1 + 3 * int(PURGE_PAUSE_SECONDS) // 20,
+        1 + int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
+        1 + 2 * int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
+        1 + 3 * int(PURGE_ENTRY_INTERVAL_SECONDS) // 20,
     ]
     leaders = [
-        Observation(kind=KIND_LEADER, subject="", state=str(at), text="") for at in range(20)
+        JournalObservation(kind=KIND_LEADER, subject="", state=str(at), text="") for at in range(20)
     ]
     assert sum(len(told(news, KIND_LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
 
 
 def test_first_binlog_file_is_not_journaled_as_a_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
-    news = ChangeTracker(())
-    first = Observation(kind=KIND_PURGE, subject="", state="binlog.1", text="")
+    news = JournalChangeDetector(())
+    first = JournalObservation(kind=KIND_PURGE, subject="", state="binlog.1", text="")
     assert told(news, KIND_PURGE, []) == told(news, KIND_PURGE, [first], 1) == []
     assert told(news, KIND_PURGE, [replace(first, state="binlog.2")], 2) == ["binlog.2"]
 
 
 def test_unknown_member_state_creates_no_journal_entry() -> None:
     """An empty state is neither news nor an end."""
-    news = ChangeTracker(())
+    news = JournalChangeDetector(())
     told(news, KIND_MEMBER, [UP])
     assert told(news, KIND_MEMBER, [replace(UP, state="")], 1) == []
     assert told(news, KIND_MEMBER, [UP], 2) == []
@@ -198,10 +208,10 @@ def test_unknown_member_state_creates_no_journal_entry() -> None:
 def test_simultaneous_replica_events_are_combined_into_one_journal_entry() -> None:
     """One line for all that come at once; ids rise even when the clock goes back."""
     replicas = [
-        Observation(
+        JournalObservation(
             kind=KIND_REPLICA, subject=f"uuid-{at}", name=f"host{at}", state="attached", text=""
         )
-        for at in range(COMBINED_REPLICAS_MIN + 3)
+        for at in range(REPLICAS_NAMED_PER_ENTRY_MAX + 3)
     ]
     (line,) = build_journal_lines(replicas, 0, 1.0)
     assert line.text == "8 replicas are attached: host0, host1, host2, host3, host4 and 3 more"

@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.keys.cluster_key import KeyDistribution
-from kingbus.security.authority import Trust
+from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterSecret, WrongKeyError
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from tests.support.admin.fakes import FakeNode, FakeReply, Member1, Pair
@@ -92,7 +92,7 @@ async def test_restarted_member_loads_its_cluster_key_immediately(rig: Rig) -> N
     again = rig.keeper(rig.pair.n1)
     await again.load()
     assert again.secret == first.secret
-    assert await again.wait() == first.secret
+    assert await again.wait_for_cluster_key() == first.secret
 
 
 async def test_deposed_leader_replaces_its_uncommitted_cluster_key_with_the_committed_key(
@@ -142,13 +142,13 @@ async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catc
     """The beginning of the log has the former key, which is refused by the others now."""
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     file = tmp_path / "configured"
-    (replace(present, others=(former,)) if keeps_former else present).store(file)
+    (replace(present, decrypt_only_keys=(former,)) if keeps_former else present).store(file)
     joined = rig.keeper(rig.pair.n2, file)
     rig.pair.n2.node.is_behind_members = True
     await rig.announce(former)
     for do in (joined.load, joined.step):
         await do()
-        assert (joined.secret, joined.expected) == (None, present)
+        assert (joined.secret, joined.expected_cluster_key) == (None, present)
     rig.pair.shared.state.cluster_key = present.announce_as_replacement(former, handed=False)
     await joined.step()
     assert joined.secret == present
@@ -174,7 +174,7 @@ async def test_waiting_for_an_unavailable_cluster_key_times_out(
 ) -> None:
     """With an error that says so, in bounded time."""
     with pytest.raises(UnavailableError, match="cluster key"):
-        await rig.keeper(rig.pair.n2).wait()
+        await rig.keeper(rig.pair.n2).wait_for_cluster_key()
 
 
 @pytest.mark.parametrize("is_configured", [True, False])
@@ -217,5 +217,12 @@ def test_ca_generation_number_is_not_carried_over_from_a_replaced_cluster_key() 
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
         announced.generation = 3
-        assert Trust.of(present, announced) == Trust(secret=present)
-        assert Trust.of(former.with_successor(present), announced).generation == 3
+        assert TrustedAuthorities.from_key_announcement(present, announced) == TrustedAuthorities(
+            secret=present
+        )
+        assert (
+            TrustedAuthorities.from_key_announcement(
+                former.with_successor(present), announced
+            ).generation
+            == 3
+        )

@@ -44,12 +44,12 @@ async def test_all_members_adopt_the_leaders_listener_certificate() -> None:
     await follower.load()
     await leader.load()
     assert (len(first), len(second)) == (1, 1)
-    await follower.step()
+    await follower.maintain_certificate()
     assert rig.pair.shared.state.server_certificate is None
 
     for _ in range(2):
-        await leader.step()
-        await follower.step()
+        await leader.maintain_certificate()
+        await follower.maintain_certificate()
     assert len(first) == 1
     assert second[1:] == first
 
@@ -59,7 +59,7 @@ async def test_a_restarted_member_presents_the_cluster_certificate_immediately()
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)
     await leader.load()
-    await leader.step()
+    await leader.maintain_certificate()
     rig.pair.shared.leader_id = 0
     again, shown = rig.keeper(rig.pair.n2)
     await again.load()
@@ -71,10 +71,10 @@ async def test_member_without_the_cluster_key_presents_its_own_tls_certificate()
     rig = Rig()
     leader, first = rig.keeper(rig.pair.n1)
     await leader.load()
-    await leader.step()
+    await leader.maintain_certificate()
     without, shown = rig.keeper(rig.pair.n2, has_key=False)
     await without.load()
-    await without.step()
+    await without.maintain_certificate()
     assert len(shown) == 1
     assert shown != first
 
@@ -85,9 +85,9 @@ async def test_listener_certificate_is_not_replicated_while_a_member_is_too_old(
     rig.lowest_version = 3
     leader, shown = rig.keeper(rig.pair.n1)
     await leader.load()
-    await leader.step()
+    await leader.maintain_certificate()
     assert rig.pair.shared.state.server_certificate is None
     rig.lowest_version = 4
-    await leader.step()
+    await leader.maintain_certificate()
     assert rig.pair.shared.state.server_certificate is not None
     assert len(shown) == 1

@@ -18,12 +18,16 @@ from kingbus.admin.keys.client_certificates import list_client_certificates
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
-from kingbus.security.authority import Authority, Trust, is_pinned_ca_or_successor
+from kingbus.security.authority import (
+    ClusterCertificateAuthority,
+    TrustedAuthorities,
+    is_pinned_ca_or_successor,
+)
 from kingbus.security.requirement import ConnectionTls
 from kingbus.security.secrets import (
     SOURCE_PASSWORD_PURPOSE,
+    ClusterKeyWriteError,
     ClusterSecret,
-    KeyNotKeptError,
     WrongKeyError,
 )
 from kingbus.state.command import COMMAND_VERSION
@@ -181,7 +185,9 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     await rig.settle(rig.leader)
     present = rig.leader.keys.secret
     assert present.key_id == changed["key_id"] != former.key_id
-    assert rig.leader.keys.trust == Trust(secret=former, next_secret=present)
+    assert rig.leader.keys.peer_certificate_authorities == TrustedAuthorities(
+        secret=former, next_secret=present
+    )
     assert rig.state.source_config.password.key_id == present.key_id
     assert present.open(rig.state.source_config.password, SOURCE_PASSWORD_PURPOSE) == "hunter2"
     assert "n2: no new cluster key yet" in "".join(map(str, rig.leader.rotation.problems()))
@@ -193,16 +199,22 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     await rig.settle()
     for member in (rig.leader, rig.other):
         assert member.keys.secret == present
-        assert member.keys.trust == Trust(secret=present)
+        assert member.keys.peer_certificate_authorities == TrustedAuthorities(secret=present)
         assert ClusterSecret.load(member.path) == present
-        assert ClusterSecret.load(member.path).chosen(former.key_id) == former
+        assert ClusterSecret.load(member.path).with_current_key(former.key_id) == former
         assert "".join(map(str, member.rotation.problems())) == ""
-    lineage = rig.leader.keys.lineage
+    lineage = rig.leader.keys.client_ca_history
     assert lineage is not None
-    assert lineage == rig.other.keys.lineage
-    assert lineage.trust == Trust(secret=present)
-    known = x509.load_pem_x509_certificate(Authority.of(present).certificate().encode())
-    assert is_pinned_ca_or_successor(known, lineage.former, Authority.of(former).fingerprint)
+    assert lineage == rig.other.keys.client_ca_history
+    assert lineage.trust == TrustedAuthorities(secret=present)
+    known = x509.load_pem_x509_certificate(
+        ClusterCertificateAuthority.derive_from_cluster_key(present).certificate().encode()
+    )
+    assert is_pinned_ca_or_successor(
+        known,
+        lineage.former,
+        ClusterCertificateAuthority.derive_from_cluster_key(former).fingerprint,
+    )
     assert present.key not in rig.state.cluster_key.SerializeToString()
     assert not rig.state.cluster_key.HasField("handed")
 
@@ -217,17 +229,21 @@ async def test_member_that_cannot_write_the_new_key_file_keeps_using_the_old_key
     obstacle.mkdir()
     changed = await rig.leader.rotation.rotate_key(RotateKey())
     await rig.settle(rig.leader)
-    with pytest.raises(KeyNotKeptError, match=rf"cannot be kept in {other.path}: Is a directory"):
+    with pytest.raises(
+        ClusterKeyWriteError, match=rf"cannot be kept in {other.path}: Is a directory"
+    ):
         await other.step()
     for _ in ("as it runs", "started again"):
-        assert other.keys.trust == Trust(secret=former)
+        assert other.keys.peer_certificate_authorities == TrustedAuthorities(secret=former)
         assert other.keys.key_ids == [former.key_id]
         other.start()
         await other.keys.load()
 
     obstacle.rmdir()
     await rig.settle()
-    assert other.keys.trust == Trust(secret=rig.leader.keys.secret)
+    assert other.keys.peer_certificate_authorities == TrustedAuthorities(
+        secret=rig.leader.keys.secret
+    )
     assert ClusterSecret.load(other.path).key_id == changed["key_id"]
 
 
@@ -299,9 +315,9 @@ async def test_certificate_revocation_works_despite_clock_skew_between_leaders(
     clients = [await client_of(rotation, "app")]
     for _ in range(2):
         await rotation.revoke(RevokeCertificate(name="app"))
-        assert all(map(rotation.revoked.include, clients))
+        assert all(map(rotation.revoked.is_certificate_revoked, clients))
         clients.append(await client_of(rotation, "app"))
-        assert not rotation.revoked.include(clients[-1])
+        assert not rotation.revoked.is_certificate_revoked(clients[-1])
         assert clients[-1].valid_from < time.time()
 
 
@@ -314,9 +330,9 @@ async def test_certificate_revocation_works_with_a_member_on_the_previous_releas
     rotation = rig.leader.rotation
     for _ in range(2):
         client = await client_of(rotation, "app")
-        assert not rotation.revoked.include(client)
+        assert not rotation.revoked.is_certificate_revoked(client)
         await rotation.revoke(RevokeCertificate(name="app"))
-        assert rotation.revoked.include(client)
+        assert rotation.revoked.is_certificate_revoked(client)
         assert not rotation.revoked.serial_prefixes
 
 
@@ -333,7 +349,7 @@ async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requ
         return x509.load_pem_x509_certificate(issued["certificate"].encode())
 
     def is_accepted(certificate: x509.Certificate) -> bool:
-        lineage = rig.other.keys.lineage
+        lineage = rig.other.keys.client_ca_history
         assert lineage is not None
         accepted = x509.load_pem_x509_certificates(lineage.client_authorities_pem().encode())
         return certificate.issuer in [each.subject for each in accepted]
@@ -394,7 +410,11 @@ async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: 
     await rig.leader.rotation.rotate_key(RotateKey())
     assert not rig.state.cluster_key.HasField("handed")
     await rig.settle()
-    assert rig.leader.keys.trust == rig.other.keys.trust == Trust(secret=new)
+    assert (
+        rig.leader.keys.peer_certificate_authorities
+        == rig.other.keys.peer_certificate_authorities
+        == TrustedAuthorities(secret=new)
+    )
     assert not rig.other.path.exists()
 
     old.store(files[1])
@@ -422,7 +442,7 @@ async def test_old_cluster_key_is_not_trusted_for_client_certificates_if_none_we
     rig = await with_created_key(tmp_path)
     await rig.leader.rotation.rotate_key(RotateKey())
     await rig.settle()
-    lineage = rig.other.keys.lineage
+    lineage = rig.other.keys.client_ca_history
     assert lineage is not None
     assert lineage.former
-    assert lineage.client_authorities_pem() == lineage.trust.accepted()
+    assert lineage.client_authorities_pem() == lineage.trust.accepted_authorities_pem()

@@ -11,9 +11,9 @@ import trio
 from kingbus.admin.api.token_text import MalformedTokenError, TokenText, hash_of, new_secret
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.members.join_tokens import JoinCallHandler
-from kingbus.daemon.tls.peer_trust import PeerTrust
+from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.security.authority import Authority, public_key_fingerprint
+from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
 from kingbus.security.secrets import Secret
 from kingbus.state.command import encode
 from tests.support.admin.api_client import Browser
@@ -98,7 +98,7 @@ async def test_new_member_reusing_a_removed_members_name_can_fetch_the_cluster_k
 ) -> None:
     """It may ask for the cluster key, which the former one's token had brought."""
     shared = pair.shared
-    trust = PeerTrust(
+    trust = PeerCertificateRule(
         SimpleNamespace(
             state=lambda: shared.state,
             cluster=lambda: shared.cluster,
@@ -215,7 +215,10 @@ async def test_join_discovery_needs_no_credentials_and_reveals_no_secret(pair: P
     certificate = x509.load_pem_x509_certificate(told["authority"].encode())
     assert public_key_fingerprint(certificate.public_key()) == token.fingerprint
     assert pair.secret is not None
-    assert token.fingerprint == Authority.of(pair.secret).fingerprint
+    assert (
+        token.fingerprint
+        == ClusterCertificateAuthority.derive_from_cluster_key(pair.secret).fingerprint
+    )
     assert told["peer_urls"] == ["http://127.0.0.1:5001", "http://127.0.0.1:5002"]
     assert told["cluster_id"] == f"{pair.shared.cluster.cluster_id:x}"
     assert (await browser.refused("POST", "/join", {"id": "00000000"}))[0] == 404

@@ -26,12 +26,14 @@ async def test_retried_member_replace_keeps_role_admin_url_and_listener(votes, w
     old = await node.membership.add("n4", [URL], [ADMIN_URL], learner=not votes)
     listener = ServerConfig(member_id=old.id, address="127.0.0.1:3390")
     await node.propose(encode(Command(server_config=listener)))
-    sent = renewal.completed(ReplaceMember(name="n4")).model_dump(mode="json", exclude_unset=True)
+    sent = renewal.add_member_details_to_request(ReplaceMember(name="n4")).model_dump(
+        mode="json", exclude_unset=True
+    )
 
     await node.membership.remove(old.id)
     if was_added:
         await node.membership.add("n4", [URL], [ADMIN_URL], learner=True, promote=votes)
-    await renewal.renew(ReplaceMember.model_validate(sent))
+    await renewal.replace_with_empty_node(ReplaceMember.model_validate(sent))
 
     new = shared.cluster.find("n4")
     assert (new.promote, new.peer_urls, new.admin_urls) == (votes, (URL,), (ADMIN_URL,))

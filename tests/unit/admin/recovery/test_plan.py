@@ -15,7 +15,7 @@ from kingbus.admin.http.app import create_app
 from kingbus.admin.recovery import recoveries
 from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command
-from kingbus.state.choice import copy_with_next_number, record_restored_server
+from kingbus.state.choice import copy_with_next_revision, record_restored_server
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import FakeReceiverStatus, Pair
 from tests.support.admin.held_log import SOURCE, hold
@@ -360,7 +360,7 @@ async def test_skipped_gtid_warning_for_old_backups_persists_after_failback() ->
     session = session_command(epoch=3).receiver_session
     session.source_address = "a:3306"
     assert node.relay.state.choice is not None
-    choice = copy_with_next_number(node.relay.state.choice)
+    choice = copy_with_next_revision(node.relay.state.choice)
     choice.address, choice.server_uuid = session.source_address, session.source_uuid
     node.command(Command(source_choice=choice))
     node.command(Command(receiver_session=session))

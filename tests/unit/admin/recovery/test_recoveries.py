@@ -8,7 +8,7 @@ import pytest
 from kingbus.accounts.users import has_password
 from kingbus.admin.recovery import recoveries
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig
-from kingbus.state.command import USER_TABLE_FILTER_VERSION, encode
+from kingbus.state.command import MIN_VERSION_FOR_USER_TABLE_FILTER, encode
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.relay_logs import UUID_A, binlog
@@ -70,7 +70,7 @@ async def test_a_filtered_recovery_is_refused_if_the_leader_is_too_old(
 ) -> None:
     """It would store the tables as an unknown field, and send the user all of them."""
     older = MemberAttributes(
-        member_id=pair.n1.node.id, command_version=USER_TABLE_FILTER_VERSION - 1
+        member_id=pair.n1.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1
     )
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     monkeypatch.setattr("kingbus.admin.common.proposals.version_needed", lambda _command: 5)

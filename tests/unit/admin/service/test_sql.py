@@ -30,9 +30,9 @@ from kingbus.pb.command_pb2 import (
     User,
 )
 from kingbus.retention.purger import SeenReplica
-from kingbus.security.requirement import NONE, Requirement
+from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.security.secrets import SOURCE_PASSWORD_PURPOSE
-from kingbus.sql.admin_statements import AccountPassword, UserAction, UserStatement
+from kingbus.sql.admin_statements import AccountSpecification, UserAction, UserStatement
 from kingbus.sql.administration import SourceChange
 from kingbus.state.relay_state import RelayState
 from kingbus.state.retention import ReplicaRetentionNeed
@@ -86,7 +86,7 @@ class Rig:
     async def change(self, action: UserAction, *names: str, **more: Any) -> list[str]:
         passwords = more.pop("passwords", [None] * len(names))
         users = tuple(
-            AccountPassword(user=name, password=password, native=more.get("native"))
+            AccountSpecification(user=name, password=password, native=more.get("native"))
             for name, password in zip(names, passwords, strict=True)
         )
         more.pop("native", None)
@@ -285,7 +285,9 @@ async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1
     await rig.follower.purge(to="", before=0.0)
     assert rig.pair.n1.purger.asked == ["binlog.000002", 0.0]
     need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
-    rig.pair.n1.purger.lost = [SeenReplica(need=need, bytes_left=9, seconds_left=None)]
+    rig.pair.n1.purger.lost = [
+        SeenReplica(retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None)
+    ]
     ((_, note),) = await rig.follower.purge(to="binlog.000002", before=None)
     assert note == "replica db7 3e11 needs purged files and is cut off"
     assert (await refused(rig.follower.purge(to="x", before=None)))[0] == 1373
@@ -346,9 +348,9 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
     """Each host is a user of its own; one without a host is what earlier versions stored."""
     order = {"rights": frozenset({REPLICATION})}
     here, anywhere = (
-        AccountPassword(user="a", password="x", host=host) for host in ("10.1.%", "%")
+        AccountSpecification(user="a", password="x", host=host) for host in ("10.1.%", "%")
     )
-    ssl = Requirement(kind="ANY")
+    ssl = AccountTlsRequirement(kind="ANY")
     for user in (here, anywhere):
         made = UserStatement(action="create", users=(user,), require=ssl if user is here else None)
         await rig.follower.change_users(made)
@@ -362,9 +364,11 @@ async def test_accounts_with_the_same_name_and_different_hosts_are_separate(rig:
     assert await rig.follower.change_users(again) == ["a"]
     password = rig.state.users["a\x0010.1.%"].sha2_verifier
     free = replace(here, password=None)
-    await rig.follower.change_users(UserStatement(action="password", users=(free,), require=NONE))
+    await rig.follower.change_users(
+        UserStatement(action="password", users=(free,), require=REQUIRE_NONE)
+    )
     found = user_from_stored_record(rig.state.users["a\x0010.1.%"])
-    assert (found.require, found.verifier.sha2) == (NONE, password)
+    assert (found.require, found.verifier.encoded_scrypt_hash) == (REQUIRE_NONE, password)
     code, message = await refused(
         rig.follower.change_users(
             UserStatement(action="drop", users=(replace(here, host="10.2.%"), anywhere))
@@ -387,7 +391,7 @@ async def test_channel_bound_admin_can_change_users_of_that_channel(rig: Rig) ->
             changed = rig.change(action, name, passwords=["y"], within=1)
             assert (await refused(changed))[0] == code
         # Otherwise the one with that name could not log in from there any more.
-        here = AccountPassword(user=name, password="y", host="10.1.0.7")
+        here = AccountSpecification(user=name, password="y", host="10.1.0.7")
         made = UserStatement(action="create", users=(here,), within=1)
         assert (await refused(rig.follower.change_users(made)))[0] == 1396
     assert has_password(rig.state.users["free"], "x")
@@ -428,7 +432,7 @@ async def test_listener_user_supports_dual_passwords_on_all_listeners(rig: Rig) 
         return [each for each in ("one", "two") if any(has_password(one, each) for one in both)]
 
     async def alter(**how: Any) -> None:
-        user = AccountPassword(user="replica", **how)
+        user = AccountSpecification(user="replica", **how)
         await rig.follower.change_users(UserStatement(action="password", users=(user,)))
 
     assert (await refused(rig.change("password", "replica", "nobody", passwords="yz")))[0] == 1396
@@ -460,7 +464,7 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
     async with trio.open_nursery() as nursery:
         for name in ("a", "b", "c"):
             order = UserStatement(
-                action="create", users=(AccountPassword(user=name, password="x"),)
+                action="create", users=(AccountSpecification(user=name, password="x"),)
             )
             nursery.start_soon(rig.follower.change_users, order)
     assert at_once == [1, 1, 1]
@@ -478,9 +482,9 @@ async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it
     async def before(by: object, request: ChangeUsers) -> object:
         if any("sha2_digest" in user.model_fields_set for user in request.users):
             raise BadRequestError("users.0.sha2_digest is not known")
-        return await now.perform(by, request)
+        return await now.handler_method(by, request)
 
-    known["PUT", CHANGE_USERS_PATH] = replace(now, perform=before)
+    known["PUT", CHANGE_USERS_PATH] = replace(now, handler_method=before)
     await rig.change("create", "bea", passwords=["long-enough-7"])
     assert user_from_stored_record(rig.state.users["bea"]).fast_digest is None
 

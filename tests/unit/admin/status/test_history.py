@@ -3,8 +3,8 @@
 from kingbus.admin.status.history import (
     KEPT_SAMPLE_COUNT,
     SAMPLE_INTERVAL_SECONDS,
-    Sample,
     Samples,
+    ThroughputAndLagSample,
     count_binlog_bytes_after,
 )
 from kingbus.pb.record_pb2 import FileRow
@@ -13,17 +13,28 @@ from kingbus.pb.record_pb2 import FileRow
 def test_metric_samples_from_members_are_merged_using_the_largest_lag() -> None:
     """Rates are not added up, the largest lag counts, and what nobody knows is a gap."""
     own, other, now = Samples(), Samples(), 1003 * SAMPLE_INTERVAL_SECONDS
-    own.add({1000: Sample(10, None, 2), 1001: Sample(None, None, 7)}, now)
-    other.add({1000: Sample(11, 0, 5), 1001: Sample(12, 1, None)}, now)
+    own.add(
+        {1000: ThroughputAndLagSample(10, None, 2), 1001: ThroughputAndLagSample(None, None, 7)},
+        now,
+    )
+    other.add(
+        {1000: ThroughputAndLagSample(11, 0, 5), 1001: ThroughputAndLagSample(12, 1, None)}, now
+    )
     for _ in range(2):
         own.add(Samples.model_validate_json(other.model_dump_json()).steps, now)
-        assert own.before(now)[-3:] == [Sample(10, 0, 5), Sample(12, 1, 7), Sample()]
+        assert own.before(now)[-3:] == [
+            ThroughputAndLagSample(10, 0, 5),
+            ThroughputAndLagSample(12, 1, 7),
+            ThroughputAndLagSample(),
+        ]
 
 
 def test_metric_history_drops_expired_and_future_samples() -> None:
     """Nor what a member with a wrong clock puts into the future."""
     samples = Samples()
-    samples.add(dict.fromkeys(range(2000), Sample(1)), 1000 * SAMPLE_INTERVAL_SECONDS)
+    samples.add(
+        dict.fromkeys(range(2000), ThroughputAndLagSample(1)), 1000 * SAMPLE_INTERVAL_SECONDS
+    )
     assert sorted(samples.steps) == list(range(1000 - KEPT_SAMPLE_COUNT, 1001))
 
 

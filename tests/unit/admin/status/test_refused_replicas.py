@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.problems import Problem
-from kingbus.replicas.attempts import REMEMBERED_ADDRESSES_MAX, AttachAttempts, Attempt
+from kingbus.replicas.attempts import REMEMBERED_ADDRESSES_MAX, AttachAttempts, ReplicaAttachAttempt
 from kingbus.state.retention import ReplicaRetentionNeed
 
 HERE = "10.0.0.4"
@@ -18,8 +18,8 @@ def test_a_refusal_warning_ends_when_the_replica_connects_to_any_member(
     address: str, ago: float, warned: dict[str, Problem]
 ) -> None:
     attempts = {
-        "n1": [Attempt(HERE, 10, is_refused=True)],
-        "n2": [Attempt(address, ago, is_refused=False)],
+        "n1": [ReplicaAttachAttempt(HERE, 10, is_refused=True)],
+        "n2": [ReplicaAttachAttempt(address, ago, is_refused=False)],
     }
     assert refused_login_problems(attempts, [], has_replicas=True) == warned
 
@@ -37,13 +37,15 @@ def test_a_refused_replica_that_stopped_retrying_is_reported_while_still_absent(
     host: str, away_for: float, has_replicas: bool, warned: dict[str, Problem]
 ) -> None:
     away = [ReplicaRetentionNeed(replica="a", index=1, seen_seconds_ago=away_for, host=host)]
-    attempts = {"n1": [Attempt(HERE, 3600, is_refused=True)]}
+    attempts = {"n1": [ReplicaAttachAttempt(HERE, 3600, is_refused=True)]}
     assert refused_login_problems(attempts, away, has_replicas=has_replicas) == warned
 
 
 def test_the_number_of_tracked_refused_addresses_is_limited() -> None:
     attempts = AttachAttempts()
     for number in range(2 * REMEMBERED_ADDRESSES_MAX):
-        attempts.note(f"fd00::{number:x}", is_refused=True, now=0)
-    warned = refused_login_problems({"n1": attempts.all(1)}, [], has_replicas=False)
+        attempts.record_attempt(f"fd00::{number:x}", is_refused=True, now=0)
+    warned = refused_login_problems(
+        {"n1": attempts.list_latest_attempts(1)}, [], has_replicas=False
+    )
     assert warned["n1"].text.endswith(f"fd00::404 and {REMEMBERED_ADDRESSES_MAX - 5:,} more")

@@ -10,7 +10,11 @@ from kingbus.admin.users.capture import reencrypt_passwords
 from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
 from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret
-from kingbus.state.command import TABLE_WILDCARDS_VERSION, USER_TABLE_FILTER_VERSION, encode
+from kingbus.state.command import (
+    MIN_VERSION_FOR_TABLE_WILDCARDS,
+    MIN_VERSION_FOR_USER_TABLE_FILTER,
+    encode,
+)
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -47,7 +51,7 @@ async def test_user_options_change_independently_and_query_password_is_never_sho
         shown = [reply, await browser.data("GET", "/users"), await browser.data("GET", "/audit")]
         assert SECRET not in json.dumps(shown) + str(stored)
     await browser.data("PUT", "/users", {"name": "cdc", "no_queries": True})
-    assert user_from_stored_record(pair.shared.state.users["cdc"]).queries is None
+    assert user_from_stored_record(pair.shared.state.users["cdc"]).query_forwarding_account is None
 
 
 async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> None:
@@ -80,7 +84,10 @@ async def test_table_filter_and_query_account_survive_grants_config_users_and_ke
     changes = plan_user_changes(state, ChangeUsers.model_validate(grant)).changes
     assert changes is not None
     granted = user_from_stored_record(changes.users[0])
-    assert (granted.tables, granted.queries) == (cdc.tables, cdc.queries)
+    assert (granted.tables, granted.query_forwarding_account) == (
+        cdc.tables,
+        cdc.query_forwarding_account,
+    )
     assert list_users_for_listener(state.users, [new_user("cdc", "configured")], 0) == [cdc]
 
     assert pair.secret is not None
@@ -95,7 +102,7 @@ async def test_table_filter_and_query_account_options_are_refused_while_a_member
 ) -> None:
     pair = Pair()
     older = MemberAttributes(
-        member_id=pair.n2.node.id, command_version=USER_TABLE_FILTER_VERSION - 1
+        member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1
     )
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     body = {"name": "cdc", "role": "replication", **option}
@@ -109,7 +116,9 @@ async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_supp
 ) -> None:
     pair = Pair()
     browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication"}
-    older = MemberAttributes(member_id=pair.n2.node.id, command_version=TABLE_WILDCARDS_VERSION - 1)
+    older = MemberAttributes(
+        member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_TABLE_WILDCARDS - 1
+    )
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     assert (
         "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]

@@ -5,12 +5,12 @@ from typing import Any
 
 import pytest
 
-from kingbus.accounts.roles import ADMIN_TOKEN
+from kingbus.accounts.roles import ADMIN_TOKEN_CALLER
 from kingbus.accounts.users import has_password, new_user
 from kingbus.admin.api.errors import BadRequestError, status_of
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.schema import ChangeUser, ChangeUsers, CreateUser
-from kingbus.admin.common.operation import Call
+from kingbus.admin.common.operation import HttpRequestContext
 from kingbus.admin.users.changes import CHANGE_USERS_PATH, LEGACY_STORE_USER_PATH
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import User
@@ -28,11 +28,11 @@ async def test_user_update_is_split_into_several_requests_for_a_leader_on_an_old
     async def before(by: Any, request: ChangeUsers) -> object:
         if "only_rights" in request.model_fields_set:
             raise BadRequestError("only_rights is not known")
-        return await now.perform(by, request)
+        return await now.handler_method(by, request)
 
-    known["PUT", CHANGE_USERS_PATH] = replace(now, perform=before)
+    known["PUT", CHANGE_USERS_PATH] = replace(now, handler_method=before)
     users = pair.n2.operations.users
-    call = Call(caller=ADMIN_TOKEN, host=None, action="", body=b"")
+    call = HttpRequestContext(caller=ADMIN_TOKEN_CALLER, host=None, action="", body=b"")
     made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"), call)
     assert (made.host, made.role) == ("10.1.%", "admin")
     await users.change(ChangeUser(name="app", role="read", password="new"), call)

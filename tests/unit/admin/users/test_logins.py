@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.accounts.users import new_user
-from kingbus.admin.users.logins import Logins
+from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.pb.command_pb2 import TlsRequirement, User
 from kingbus.security.requirement import ConnectionTls
 from kingbus.state.accounts import get_user_account_key
@@ -32,10 +32,10 @@ async def test_logins_are_restricted_by_host_and_tls_requirement(
     """The most specific host decides."""
     users = [account("10.1.%", "operate"), account("10.2.0.0/16", "admin", "ANY")]
     stored = {get_user_account_key(user): user for user in users}
-    logins = Logins(users=lambda: stored, listener=lambda: None, channels=dict)
-    assert logins.knows("ana")
+    logins = AdminApiAccountChecker(users=lambda: stored, listener=lambda: None, channels=dict)
+    assert logins.has_user_named("ana")
     client = ConnectionTls(protocol="TLSv1.3" if is_secure else "")
-    found = await logins.check("ana", "secret", host=host, client=client)
+    found = await logins.authenticate_password("ana", "secret", host=host, client=client)
     assert (None if found is None else str(found.role)) == role
 
 
@@ -45,13 +45,16 @@ async def test_client_certificate_replaces_the_password_unless_the_account_requi
 ) -> None:
     """Unless the account requires a certificate: then it needs both, as in MySQL."""
     user = account("10.1.%", "operate", require)
-    logins = Logins(
+    logins = AdminApiAccountChecker(
         users=lambda: {get_user_account_key(user): user}, listener=lambda: None, channels=dict
     )
     client = ConnectionTls(protocol="TLSv1.3", name="ana", is_verified=True)
     assert (logins.certified(client, host="10.1.0.7") is not None) == is_enough
     assert logins.certified(client, host="10.2.0.7") is None
-    assert await logins.check("ana", "secret", host="10.1.0.7", client=client) is not None
+    assert (
+        await logins.authenticate_password("ana", "secret", host="10.1.0.7", client=client)
+        is not None
+    )
 
 
 @pytest.mark.parametrize(
@@ -63,7 +66,7 @@ def test_only_permitted_accounts_can_use_the_api_with_a_certificate(
 ) -> None:
     """Replicas do not: nobody is asked for a certificate because of theirs."""
     user = account("10.1.%", right, require)
-    logins = Logins(
+    logins = AdminApiAccountChecker(
         users=lambda: {get_user_account_key(user): user}, listener=lambda: None, channels=dict
     )
     assert logins.accepts_any_certificate_name(["eve", "ana"]) == may_be
@@ -76,7 +79,7 @@ async def test_login_accepts_both_the_current_and_the_retained_password(native: 
     user = new_user("ana", "new", ("operate",), native=native)
     user.retained.CopyFrom(new_user("ana", "old", (), native=native))
     stored = {get_user_account_key(user): user}
-    logins = Logins(users=lambda: stored, listener=lambda: None, channels=dict)
+    logins = AdminApiAccountChecker(users=lambda: stored, listener=lambda: None, channels=dict)
     for password, is_right in (("new", True), ("old", True), ("older", False), ("old", True)):
-        found = await logins.check("ana", password, host="10.1.0.7")
+        found = await logins.authenticate_password("ana", password, host="10.1.0.7")
         assert (found is not None) == is_right, password

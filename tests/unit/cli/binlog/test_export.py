@@ -41,13 +41,13 @@ class MemoryFiles:
                 name=name,
                 size=len(data),
                 closed=name != self.open,
-                complete=True,
-                previous=GtidSet.parse(f"{UUID}:1-{10 * at}" if at else ""),
+                has_all_events=True,
+                previous_gtids=GtidSet.parse(f"{UUID}:1-{10 * at}" if at else ""),
             )
             for at, (name, data) in enumerate(self.content.items())
         ]
 
-    def executed(self) -> GtidSet:
+    def executed_gtids(self) -> GtidSet:
         return GtidSet.parse(f"{UUID}:1-{10 * len(self.content)}")
 
     def read(self, name: str, offset: int, size_max: int) -> bytes:

@@ -284,9 +284,9 @@ def test_search_is_cancelled_when_the_client_disconnects(
 ) -> None:
     """And makes room for the next one; more than the node allows are refused."""
     begun = threading.Semaphore(0)
-    step = search.Search.step
+    step = search.TransactionSearch.step
 
-    async def endless(self: search.Search) -> object:
+    async def endless(self: search.TransactionSearch) -> object:
         await step(self)
         begun.release()
         await trio.sleep(0.01)
@@ -294,7 +294,7 @@ def test_search_is_cancelled_when_the_client_disconnects(
 
     monkeypatch.setattr(question, "PROGRESS_SECONDS", 0)
     with monkeypatch.context() as patch, httpx.Client(base_url=api.url) as client:
-        patch.setattr(search.Search, "step", endless)
+        patch.setattr(search.TransactionSearch, "step", endless)
         with client.stream("GET", "/binlog/find"), client.stream("GET", "/binlog/find"):
             assert begun.acquire(timeout=10)
             refused = client.get("/binlog/find")
@@ -319,15 +319,15 @@ def test_a_failed_search_prints_an_error_and_no_partial_results(
     log: RelayNode, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What was found before is not shown as if it were everything."""
-    step = search.Search.step
+    step = search.TransactionSearch.step
 
-    async def purged(self: search.Search) -> object:
+    async def purged(self: search.TransactionSearch) -> object:
         if self.progress.read:
             raise PurgedWhileReadingError("binlog.000001 was purged while it was read")
         return await step(self)
 
     monkeypatch.setattr(walk, "STEP_BYTES", 1)
-    monkeypatch.setattr(search.Search, "step", purged)
+    monkeypatch.setattr(search.TransactionSearch, "step", purged)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)  # with a progress bar
     assert invoke(["binlog", "find", "--json"]) == 1
     output = capsys.readouterr()

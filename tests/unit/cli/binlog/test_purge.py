@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.cli.binlog.commands import _warn_of_cut_off_replicas, kept_note
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.main import invoke
 from kingbus.retention.purger import SeenReplica
 from kingbus.state.retention import ReplicaRetentionNeed
@@ -21,7 +21,9 @@ PURGE = ["binlog", "purge", "--to", "binlog.000002"]
 def api_with_loss(api: RunningApi) -> RunningApi:
     need = ReplicaRetentionNeed(replica="3e11", index=1, seen_seconds_ago=60, host="db7")
     api.pair.n1.purger.held = {"binlog.000002"}
-    api.pair.n1.purger.lost = [SeenReplica(need=need, bytes_left=9, seconds_left=None)]
+    api.pair.n1.purger.lost = [
+        SeenReplica(retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None)
+    ]
     return api
 
 
@@ -39,7 +41,9 @@ def test_status_and_doctor_report_a_replica_that_a_purge_has_cut_off(
 ) -> None:
     """Its status is worse than that of one that soon will be, which is also named first."""
     purger = api_with_loss.pair.n2.purger
-    purger.lost = [replace(each, is_cut_off=True) for each in api_with_loss.pair.n1.purger.lost]
+    purger.lost = [
+        replace(each, needs_purged_file=True) for each in api_with_loss.pair.n1.purger.lost
+    ]
     assert invoke(["status"]) == 0
     assert "DEGRADED replica db7: it is cut off" in capsys.readouterr().out
     assert invoke(["doctor"]) == 2
@@ -89,6 +93,6 @@ def test_purge_asks_for_confirmation_if_the_affected_replicas_cannot_be_determin
         raise UnavailableError("no leader")
 
     monkeypatch.setattr(api_with_loss.pair.n1.purger, "would_cut_off", fail)
-    with client(api_with_loss.url, None) as api:
+    with create_admin_client(api_with_loss.url, None) as api:
         assert _warn_of_cut_off_replicas(api, "", {"to": "binlog.000002"})
     assert "replicas may still need these files: no leader" in capsys.readouterr().err

@@ -11,7 +11,7 @@ from cryptography.x509.oid import NameOID
 
 from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command
-from kingbus.security.authority import Authority, Identity
+from kingbus.security.authority import ClusterCertificateAuthority, MemberCertificateIdentity
 from kingbus.security.certificate_files import read_certificate_and_key
 from kingbus.security.requirement import ConnectionTls
 from kingbus.security.revocations import Revocations
@@ -35,9 +35,11 @@ def test_ca_issue_writes_a_signed_client_certificate_that_only_its_owner_can_rea
     assert file.stat().st_mode & 0o777 == 0o600
     (made,) = read_certificate_and_key(file, file).chain
     assert made.not_valid_after_utc - datetime.now(UTC) < timedelta(days=30)
-    signer = x509.load_pem_x509_certificate(Authority.of(api.pair.secret).certificate().encode())
+    signer = x509.load_pem_x509_certificate(
+        ClusterCertificateAuthority.derive_from_cluster_key(api.pair.secret).certificate().encode()
+    )
     made.verify_directly_issued_by(signer)
-    assert Identity.of(made.public_bytes(Encoding.DER)) is None
+    assert MemberCertificateIdentity.from_certificate(made.public_bytes(Encoding.DER)) is None
 
     assert invoke(issued) == 2
     assert f"--to {file}: File exists" in capsys.readouterr().err
@@ -61,8 +63,8 @@ def test_ca_issue_creates_a_valid_certificate_for_a_previously_revoked_name(
         )
         if not number:
             assert invoke(["ca", "revoke", "app"]) == 0
-    revoked = Revocations.of(api.pair.shared.state.cluster_key)
-    assert [revoked.include(each) for each in shown] == [True, False]
+    revoked = Revocations.from_key_announcement(api.pair.shared.state.cluster_key)
+    assert [revoked.is_certificate_revoked(each) for each in shown] == [True, False]
     capsys.readouterr()
     assert invoke(["ca", "revoked"]) == 0
     assert capsys.readouterr().out.splitlines()[1].startswith("app   20")

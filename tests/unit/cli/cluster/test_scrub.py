@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.cli.cluster.commands import Node, NotComparedError, _compare_nodes
+from kingbus.cli.cluster.commands import ComparisonIncompleteError, Node, _compare_nodes
 
 LAST = 30
 FILES = (3, 12, 21)
@@ -83,5 +83,5 @@ def test_scrub_fails_if_a_member_lacks_data_that_it_has_not_purged() -> None:
         def _sum(self, begin: int, through: int) -> Any:
             raise AdminApiError("gone", status=410)
 
-    with pytest.raises(NotComparedError, match="n2: gone"):
+    with pytest.raises(ComparisonIncompleteError, match="n2: gone"):
         scrubbed([Member(), Refusing()])

@@ -5,7 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.cli.cluster.upgrade_check import Member, compared, note_of, rows_of, verdict_of
+from kingbus.cli.cluster.upgrade_check import (
+    MemberUpgradeState,
+    compared,
+    note_of,
+    rows_of,
+    verdict_of,
+)
 from kingbus.cli.main import invoke
 from tests.support.admin.running_api import RunningApi
 
@@ -14,16 +20,18 @@ INDEX = 50_000
 
 def member(
     name: str, role: str = "voter", *, applied: int | None = INDEX, log_version: int | None = 8
-) -> Member:
-    return Member(name=name, role=role, version="0.1.0", log_version=log_version, applied=applied)
+) -> MemberUpgradeState:
+    return MemberUpgradeState(
+        name=name, role=role, version="0.1.0", log_version=log_version, applied_index=applied
+    )
 
 
-def reasons(*members: Member) -> dict[str, str]:
+def reasons(*members: MemberUpgradeState) -> dict[str, str]:
     return {row["name"]: row["reason"] for row in rows_of(members)}
 
 
 LEADER = member("n1", "leader")
-LATE = replace(member("n3", applied=INDEX - 1), is_late=True)
+LATE = replace(member("n3", applied=INDEX - 1), is_lagging=True)
 DOWN = member("n3", applied=None)
 ONE_OF_FEW = "the cluster has too few voters to do without one"
 
@@ -56,7 +64,7 @@ def test_a_member_lags_if_it_lacks_entries_that_others_had_at_the_previous_poll(
         member("n2"),
         member("n3", applied=INDEX - 1),
     ]
-    assert [each.name for each in compared(before, now) if each.is_late] == ["n3"]
+    assert [each.name for each in compared(before, now) if each.is_lagging] == ["n3"]
 
 
 def test_learners_do_not_count_towards_the_majority_needed_to_stop_a_voter() -> None:

@@ -13,11 +13,11 @@ import pytest
 from kingbus.admin.api.client import AdminApiError, NoReplyError, UntrustedError
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins, member_client
-from kingbus.cli.common.any_member import AnyMember
+from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.cluster_identity import ClusterIdentity
-from kingbus.cli.common.connection import client
+from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.logins import Login, Logins
-from kingbus.cli.common.options import AnyUrl
+from kingbus.cli.common.options import StoredLoginUrl
 from tests.support.admin.running_api import RunningApi
 
 
@@ -76,14 +76,14 @@ def silent(*, hangs: bool) -> Iterator[str]:
         yield f"http://127.0.0.1:{port.getsockname()[1]}"
 
 
-def log_in(*urls: str, identity: str = "staging") -> AnyUrl:
+def log_in(*urls: str, identity: str = "staging") -> StoredLoginUrl:
     login = Login(urls=urls, token="t" * 32, identity=ClusterIdentity(drawn=identity))
-    logins.store(Logins(all=(login,)))
-    return AnyUrl(urls[0])
+    logins.write_logins_file(Logins(all=(login,)))
+    return StoredLoginUrl(urls[0])
 
 
 def change(admin: str) -> None:
-    with client(admin, None) as api:
+    with create_admin_client(admin, None) as api:
         api.post_channels({"name": "east"})
 
 
@@ -130,7 +130,7 @@ def test_client_sends_no_request_to_a_member_url_that_belongs_to_another_cluster
     with (
         member() as (own, _),
         member(identity="production") as (stranger, received),
-        client(stranger, None, via=log_in(own)) as api,
+        create_admin_client(stranger, None, via=log_in(own)) as api,
         pytest.raises(AdminApiError, match="another cluster"),
     ):
         api.get_status()
@@ -180,8 +180,8 @@ def test_member_that_is_catching_up_is_used_if_named_explicitly_or_the_only_one_
 
 def test_guard_switches_away_from_a_member_that_is_catching_up() -> None:
     with member() as (up, _), member(up, unready=CATCHING_UP) as (new, _), ExitStack() as stack:
-        asked = AnyMember(stack, new, None)
-        assert asked.change()
+        asked = ClusterConnection(stack, new, None)
+        assert asked.switch_member()
         assert asked.api.url == up
 
 
@@ -197,7 +197,7 @@ def test_client_falls_back_to_a_member_that_joined_after_the_login() -> None:
     with member() as (joined, received):
         with member(joined) as (first, _):
             change(log_in(first))
-        change(AnyUrl(first))
+        change(StoredLoginUrl(first))
     assert received == ["POST"]
 
 
@@ -221,4 +221,4 @@ def test_the_error_names_all_members_if_none_answers() -> None:
 def test_fallback_urls_exclude_plain_http_and_loopback_for_a_remote_https_login() -> None:
     """No member without TLS, and not this machine for a remote member's default URL."""
     urls = ("https://a:1", "http://b:1", "https://127.0.0.1:9595", "https://c:1")
-    assert Login(urls=urls).others(urls[0]) == ("https://c:1",)
+    assert Login(urls=urls).fallback_urls(urls[0]) == ("https://c:1",)

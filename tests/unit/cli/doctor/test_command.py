@@ -10,14 +10,14 @@ import pytest
 
 from kingbus.admin.status import cluster_status
 from kingbus.cli.main import invoke
-from kingbus.daemon.measures import LATENCY_WRITES_MIN, write_seconds
-from kingbus.health.checks.appliers import applying, select_channels_from_relay
+from kingbus.daemon.measures import LATENCY_WRITES_MIN, compute_p99_write_seconds
+from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import EXIT_CODES, worst_finding_level
 from kingbus.health.member_warnings import DISK_STALL_WARNING_SECONDS, warn_if_disk_stalls
 from kingbus.health.verdict import derive_cluster_verdict
 from kingbus.pb.command_pb2 import ServerConfig
-from kingbus.problems import RESERVE_FULL_TEXT
+from kingbus.problems import DISK_RESERVE_FULL_TEXT
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.retention import reserve_warning
 from tests.support.admin.running_api import RunningApi
@@ -64,7 +64,7 @@ def mixed(facts: Facts) -> None:
 
 def reserve_full(facts: Facts) -> None:
     """As a node says it: at the receiver and among the warnings."""
-    source(status="error", error=RESERVE_FULL_TEXT)(facts)
+    source(status="error", error=DISK_RESERVE_FULL_TEXT)(facts)
     warns("reserve-data-size is used up: the receiver is paused")(facts)
 
 
@@ -164,7 +164,7 @@ def test_doctor_gives_the_expected_findings_and_exit_code_for_each_fault(
     assert not about or findings[0].subject == about
     assert all(each.action and "`" not in each.action for each in findings)
     verdict = derive_cluster_verdict(facts["cluster"], findings)
-    assert verdict.exit_code or not any(each.is_broken for each in findings)
+    assert verdict.exit_code or not any(each.breaks_functionality for each in findings)
     assert verdict.exit_code <= code
 
 
@@ -264,7 +264,9 @@ def test_an_unreachable_node_is_reported_as_down(capsys: Captured) -> None:
 
 
 def row(**told: Any) -> ReplicaStatus:
-    return ReplicaStatus.of({"Slave_SQL_Running": "Yes", "Seconds_Behind_Master": 0} | told)
+    return ReplicaStatus.from_status_row(
+        {"Slave_SQL_Running": "Yes", "Seconds_Behind_Master": 0} | told
+    )
 
 
 @pytest.mark.parametrize(
@@ -281,7 +283,7 @@ def test_applier_problems_of_a_replica_are_reported_but_an_intended_delay_is_not
     told: Facts, found: list[str]
 ) -> None:
     """A delay that somebody wanted is none."""
-    assert [each.code for each in applying("db4", [row(**told)])] == found
+    assert [each.code for each in check_replica_appliers("db4", [row(**told)])] == found
 
 
 def test_doctor_ignores_replication_channels_that_do_not_use_the_relay(healthy: Facts) -> None:
@@ -315,7 +317,7 @@ def test_disk_write_latency_is_the_99th_percentile_since_the_first_sample(
     counts: list[tuple[int, int, int]], seconds: float | None
 ) -> None:
     """Of 99 in a hundred, since the first look; the largest bound known if they took longer."""
-    assert write_seconds(list(looks(*counts))) == seconds
+    assert compute_p99_write_seconds(list(looks(*counts))) == seconds
 
 
 def test_doctor_names_the_member_with_the_smallest_reserve_data_size(healthy: Facts) -> None:
@@ -394,7 +396,7 @@ def test_doctor_reports_missing_listeners_only_if_disconnected_replicas_are_know
         member(name, listener=None)(facts)
     assert find_problems(facts, NOW) == []  # it may be meant for the archive alone
     away(None)(facts)
-    broken = [each.code for each in find_problems(facts, NOW) if each.is_broken]
+    broken = [each.code for each in find_problems(facts, NOW) if each.breaks_functionality]
     assert broken == ["listener-stopped"] * 3
     verdict = derive_cluster_verdict(facts["cluster"], find_problems(facts, NOW))
     assert str(verdict) == "DEGRADED no member listens for replicas"

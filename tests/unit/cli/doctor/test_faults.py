@@ -9,7 +9,7 @@ import yaml
 
 from kingbus.admin.status import cluster_status
 from kingbus.cli.main import invoke
-from kingbus.problems import RESERVE_FULL_TEXT
+from kingbus.problems import DISK_RESERVE_FULL_TEXT
 from tests.support.browser import opened_page
 from tests.support.faults import rows
 from tests.support.health.reports import (
@@ -53,7 +53,7 @@ def late_archive(facts: Facts) -> None:
 
 
 REFUSED = "10.0.0.9:3306: Connection refused"
-FULL = source(status="error", error=RESERVE_FULL_TEXT)
+FULL = source(status="error", error=DISK_RESERVE_FULL_TEXT)
 NO_ROOM = warns("the disk is full: it has no room for another segment")
 USED_UP = warns("reserve-data-size is used up: the receiver is paused")
 AHEAD = member("n2", warnings=["its clock is 90 s ahead of that of the node asked"])

@@ -10,16 +10,16 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.procedures.promotion import relay_only
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 from tests.support.admin.running_api import RunningApi
 
 Captured = pytest.CaptureFixture[str]
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
-READY = Judgement(address="h:2", verdict="ready", version="9.7.4", seconds_behind=0)
+READY = PromotionAssessment(address="h:2", verdict="ready", version="9.7.4", seconds_behind=0)
 
 
-def behind(seconds: int) -> Judgement:
-    return Judgement(
+def behind(seconds: int) -> PromotionAssessment:
+    return PromotionAssessment(
         address="h:2",
         verdict="behind",
         reason="it replicates from the relay",
@@ -61,7 +61,9 @@ def first(api: RunningApi) -> str:
 def test_source_candidates_lists_the_missing_gtids_of_each_candidate(
     api: RunningApi, capsys: Captured
 ) -> None:
-    present = Judgement(address="h:1", verdict="source", version="9.7.4", seconds_behind=0)
+    present = PromotionAssessment(
+        address="h:1", verdict="source", version="9.7.4", seconds_behind=0
+    )
     api.pair.n1.receiver.comparison.known = [present, behind(60)]
     assert invoke(["source", "candidates"]) == 0
     shown = capsys.readouterr().out.splitlines()
@@ -118,7 +120,7 @@ def test_failover_command_stores_accept_unproven_and_validates_accept_errant(
 
 
 def test_unreachable_candidate_is_listed_with_the_reason(api: RunningApi, capsys: Captured) -> None:
-    denied = Judgement(address="h:2", verdict="unfit", reason="h:2: Access denied")
+    denied = PromotionAssessment(address="h:2", verdict="unfit", reason="h:2: Access denied")
     api.pair.n1.receiver.comparison.known = [denied]
     assert invoke(["source", "candidates"]) == 0
     shown = capsys.readouterr().out.splitlines()
@@ -148,7 +150,7 @@ def test_a_failover_whose_wait_times_out_exits_with_3_and_changes_nothing(
 )
 @pytest.mark.process
 def test_failover_hook_runs_only_after_the_source_has_changed(
-    api: RunningApi, capfd: Captured, candidate: Judgement, status: int, code: int
+    api: RunningApi, capfd: Captured, candidate: PromotionAssessment, status: int, code: int
 ) -> None:
     api.pair.n1.receiver.comparison.known = [candidate]
     hook = f"echo promote $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"
@@ -199,7 +201,9 @@ def test_attach_command_runs_once_for_a_candidate_that_is_not_replicating(
 
 def test_failover_to_the_current_source_succeeds(api: RunningApi, capsys: Captured) -> None:
     """So a script that was interrupted before the promotion can be run again."""
-    present = Judgement(address="h:1", verdict="source", version="9.7.4", seconds_behind=0)
+    present = PromotionAssessment(
+        address="h:1", verdict="source", version="9.7.4", seconds_behind=0
+    )
     api.pair.n1.receiver.comparison.known = [present]
     assert invoke(["source", "failover", "--wait", "1m", "--to", "h:1"]) == 0
     assert capsys.readouterr().out == "pulling from h:1\n"
@@ -209,7 +213,9 @@ def test_failover_does_not_wait_for_an_ineligible_candidate(
     api: RunningApi, capsys: Captured
 ) -> None:
     """Nor is a wrong duration taken for no waiting."""
-    refused = Judgement(address="h:2", verdict="unfit", reason="h:2: Access denied", hint="GRANT")
+    refused = PromotionAssessment(
+        address="h:2", verdict="unfit", reason="h:2: Access denied", hint="GRANT"
+    )
     api.pair.n1.receiver.comparison.known = [refused]
     assert invoke(["source", "failover", "--wait", "1m", "--to", "h:2"]) == 1
     assert capsys.readouterr().err == "kingbus: h:2: Access denied (GRANT)\n"
@@ -224,7 +230,7 @@ def test_failover_is_attempted_to_a_candidate_that_has_almost_caught_up(
 ) -> None:
     """If it does not get the rest while the receiver stands still, the wait goes on. For one that
     makes no progress the receiver does not stand still."""
-    receiver, refused = api.pair.n1.receiver, Judgement(address="h:2", verdict="unfit")
+    receiver, refused = api.pair.n1.receiver, PromotionAssessment(address="h:2", verdict="unfit")
     first_look, *later = [behind(each) for each in seconds]
     receiver.comparison.known = [first_look]
     receiver.comparison.later = [[each] for each in (*later, refused)]

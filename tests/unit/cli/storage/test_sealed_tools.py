@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cli.binlog.file_sources import DirectoryFiles
+from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from kingbus.cli.main import invoke
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.errors import SealedLogError
+from kingbus.storage.errors import MissingEncryptionKeyError
 from tests.support.lost_majority import Machine
 
 Captured = pytest.CaptureFixture[str]
@@ -72,11 +72,11 @@ def test_export_opens_an_encrypted_log_after_a_forced_recovery(
 ) -> None:
     """Segments are then of two clusters."""
     data, key = tmp_path / "data", tmp_path / "key"
-    with pytest.raises(SealedLogError), DirectoryFiles(data):
+    with pytest.raises(MissingEncryptionKeyError), DataDirectoryBinlogFiles(data):
         pass
     words = ["storage", "recover", "--force-new-cluster", "--data-dir", str(data)]
     assert invoke([*words, "--yes-i-am", "a", "--cluster-key-file", str(key)]) == 0
-    with DirectoryFiles(data, key) as source:
+    with DataDirectoryBinlogFiles(data, key) as source:
         assert source.files() == []
     assert invoke(["binlog", "export", "--to", str(tmp_path), "--cluster-key-file", str(key)]) == 2
     assert "--data-dir" in capsys.readouterr().err

@@ -8,7 +8,7 @@ import trio
 
 from kingbus.admin.api.errors import SourceRefusedError, UnavailableError
 from kingbus.daemon.configured.given_password import ConfiguredPassword
-from kingbus.daemon.configured.password_memory import PasswordMemory
+from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.errors import KingbusError
 from kingbus.security.secrets import Secret
 from kingbus.storage.directory import DataDirectory
@@ -24,7 +24,7 @@ class Log:
         self.is_healthy = False
         self.tries = 0
 
-    def password(self) -> str | None:
+    def current_value(self) -> str | None:
         return self.text
 
     async def matches(self, password: Secret) -> bool:
@@ -53,7 +53,7 @@ class Node:
         self.given = ConfiguredPassword(
             "source",
             stored=self.log,
-            memory=PasswordMemory(self.directory),
+            memory=PasswordDigestStore(self.directory),
             runner=run,
             counts_first=counts_first,
         )
@@ -61,13 +61,13 @@ class Node:
 
     async def read(self, text: str) -> str:
         """Read the file again."""
-        self.given.give(Secret(text), "/the/file")
+        self.given.set_configured_password(Secret(text), "/the/file")
         return await self.go_on()
 
     async def go_on(self) -> str:
         for _ in range(3):
-            await self.given.step()
-        return self.given.warning()
+            await self.given.store_if_changed()
+        return self.given.describe_mismatch()
 
 
 async def run(function: Callable[..., object], *arguments: object) -> object:
@@ -164,11 +164,11 @@ async def test_password_change_is_retried_after_failing_for_lack_of_a_leader(nod
 
 async def test_the_password_state_of_a_removed_channel_is_forgotten(node: Node) -> None:
     """Also on disk, and nothing else."""
-    memory = PasswordMemory(node.directory)
+    memory = PasswordDigestStore(node.directory)
     for name in ("source", "channels.one.source", "channels.one.server", "channels.one-b.source"):
-        memory.keep(name, Secret("secret"))
-    memory.forget(["channels.one.", "channels.two."])
-    for each in (memory, PasswordMemory(node.directory)):
-        assert each.held("source", Secret("secret"))
-        assert each.held("channels.one-b.source", Secret("secret"))
-        assert each.held("channels.one.source", Secret("secret")) is None
+        memory.remember_password(name, Secret("secret"))
+    memory.forget_by_name_prefix(["channels.one.", "channels.two."])
+    for each in (memory, PasswordDigestStore(node.directory)):
+        assert each.matches_remembered_password("source", Secret("secret"))
+        assert each.matches_remembered_password("channels.one-b.source", Secret("secret"))
+        assert each.matches_remembered_password("channels.one.source", Secret("secret")) is None

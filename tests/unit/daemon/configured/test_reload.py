@@ -9,8 +9,8 @@ import trio
 from kingbus import config
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.configured.reload import PasswordReloader
-from kingbus.daemon.side_tasks import SideTasks
-from kingbus.daemon.startup.signals import Stop
+from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
+from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.security.secrets import SecretError
 from kingbus.storage.errors import StorageError
 from tests.support.memory_node import eventually
@@ -32,9 +32,9 @@ async def test_a_failed_reload_does_not_stop_the_node() -> None:
         return ()
 
     found = config.parse({"name": "n", "peer-url": "http://h:1", "data-dir": "d"})
-    reloading, stop = PasswordReloader(found, take=take, runner=run), Stop()  # type: ignore[arg-type]
+    reloading, stop = PasswordReloader(found, take=take, runner=run), ShutdownRequest()  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
-        await nursery.start(reloading.run, stop, SideTasks())
+        await nursery.start(reloading.run, stop, BackgroundTaskSupervisor())
         for left in (2, 1, 0):
             os.kill(os.getpid(), signal.SIGHUP)
             await eventually(lambda left=left: len(problems) == left)

@@ -10,12 +10,12 @@ from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.download import READ_SECONDS_MAX
 from kingbus.daemon.copy.read_ahead import (
     BUFFERED_READS_MAX,
-    QUIET_READS_MIN,
+    IDLE_DONOR_READS_IN_FLIGHT_MIN,
     READS_IN_FLIGHT_MAX,
-    ReadAhead,
+    FileRangePrefetcher,
 )
-from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
-from kingbus.storage.copy.staging import MissingRange
+from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
+from kingbus.storage.copy.staging import FileRangeToFetch
 
 CHUNK_BYTES = 100
 NEAR, FAR = 0.0005, 0.16
@@ -32,19 +32,19 @@ class LinkedFiles:
         self.reply_bytes_max = CHUNK_BYTES
         self.seconds_per_reply = 0.0
         """How long each reply occupies the link."""
-        self.asked: list[MissingRange] = []
+        self.asked: list[FileRangeToFetch] = []
         self.in_flight = self.most_in_flight = 0
         self._link = trio.Lock()
 
-    def ranges(self) -> list[MissingRange]:
-        return [MissingRange(name, 0, len(data)) for name, data in self.files.items()]
+    def ranges(self) -> list[FileRangeToFetch]:
+        return [FileRangeToFetch(name, 0, len(data)) for name, data in self.files.items()]
 
-    def reader(self, nursery: trio.Nursery) -> ReadAhead:
-        return ReadAhead(
+    def reader(self, nursery: trio.Nursery) -> FileRangePrefetcher:
+        return FileRangePrefetcher(
             nursery, self.ask, round_trip_seconds=self.round_trip, chunk_bytes=CHUNK_BYTES
         )
 
-    async def ask(self, part: MissingRange) -> bytes:
+    async def ask(self, part: FileRangeToFetch) -> bytes:
         self.asked.append(part)
         self.in_flight += 1
         self.most_in_flight = max(self.most_in_flight, self.in_flight)
@@ -54,7 +54,7 @@ class LinkedFiles:
                 await trio.sleep(self.seconds_per_reply)
         self.in_flight -= 1
         if part.name not in self.files:
-            raise StaleOfferError(f"the donor no longer has {part.name}")
+            raise StaleCopyManifestError(f"the donor no longer has {part.name}")
         length = min(part.length, self.reply_bytes_max)
         return self.state + self.files[part.name][part.offset : part.offset + length]
 
@@ -64,9 +64,9 @@ class LinkedFiles:
         async with trio.open_nursery() as nursery:
             reads = self.reader(nursery)
             for at, wanted in enumerate(ranges):
-                reads.plan(ranges[at : at + 1 + BUFFERED_READS_MAX])
+                reads.set_ranges_to_fetch(ranges[at : at + 1 + BUFFERED_READS_MAX])
                 while len(copied[wanted.name]) < wanted.length:
-                    copied[wanted.name] += await reads.take()
+                    copied[wanted.name] += await reads.wait_for_next_bytes()
         return copied
 
 
@@ -78,7 +78,7 @@ class LinkedFiles:
         pytest.param(0.019, calls.BUSY, 4, id="in the next town, with commits"),
         pytest.param(0.009, calls.BUSY, 1, id="near but loaded, with commits"),
         pytest.param(NEAR, calls.BUSY, 1, id="near, with commits"),
-        pytest.param(NEAR, calls.QUIET, QUIET_READS_MIN, id="near, without commits"),
+        pytest.param(NEAR, calls.QUIET, IDLE_DONOR_READS_IN_FLIGHT_MIN, id="near, without commits"),
     ],
 )
 async def test_read_ahead_depth_depends_on_round_trip_time_and_commit_activity(
@@ -134,8 +134,8 @@ async def test_read_ahead_stops_at_its_buffer_limit_when_the_consumer_stalls(
     donor = LinkedFiles(FAR)
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
-        reads.plan(donor.ranges())
-        taken = len(await reads.take()) // CHUNK_BYTES
+        reads.set_ranges_to_fetch(donor.ranges())
+        taken = len(await reads.wait_for_next_bytes()) // CHUNK_BYTES
     assert len(donor.asked) == taken + BUFFERED_READS_MAX
 
 
@@ -146,8 +146,8 @@ async def test_replanning_a_file_copy_discards_its_prefetched_data(
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
         for _ in range(2):
-            reads.plan(donor.ranges())
-            assert await reads.take() == donor.files["file-0"]
+            reads.set_ranges_to_fetch(donor.ranges())
+            assert await reads.wait_for_next_bytes() == donor.files["file-0"]
 
 
 async def test_read_ahead_returns_earlier_data_before_raising_a_later_error(
@@ -156,10 +156,10 @@ async def test_read_ahead_returns_earlier_data_before_raising_a_later_error(
     donor = LinkedFiles(FAR, size=CHUNK_BYTES)
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
-        reads.plan([*donor.ranges(), MissingRange("purged", 0, 1)])
-        assert await reads.take() == donor.files["file-0"]
-        with pytest.raises(StaleOfferError, match="purged"):
-            await reads.take()
+        reads.set_ranges_to_fetch([*donor.ranges(), FileRangeToFetch("purged", 0, 1)])
+        assert await reads.wait_for_next_bytes() == donor.files["file-0"]
+        with pytest.raises(StaleCopyManifestError, match="purged"):
+            await reads.wait_for_next_bytes()
 
 
 async def test_empty_read_reply_during_a_log_copy_raises_an_error_naming_the_file(
@@ -169,6 +169,6 @@ async def test_empty_read_reply_during_a_log_copy_raises_an_error_naming_the_fil
     donor.reply_bytes_max = 0
     async with trio.open_nursery() as nursery:
         reads = donor.reader(nursery)
-        reads.plan(donor.ranges())
-        with pytest.raises(UnfitOfferError, match="0 bytes of file-0"):
-            await reads.take()
+        reads.set_ranges_to_fetch(donor.ranges())
+        with pytest.raises(UnusableDonorError, match="0 bytes of file-0"):
+            await reads.wait_for_next_bytes()

@@ -4,8 +4,8 @@ import pytest
 
 from kingbus.admin.api.token_text import TokenText, new_secret
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
-from kingbus.daemon.startup.token_join import AdmissionError, Introduction, ask_for_admission
-from kingbus.security.authority import Authority
+from kingbus.daemon.startup.token_join import AdmissionError, JoinDiscoveryReply, ask_for_admission
+from kingbus.security.authority import ClusterCertificateAuthority
 from kingbus.security.secrets import ClusterSecret
 from tests.support.daemon.peer_tls import KEY, OTHER_KEY, members
 
@@ -21,13 +21,14 @@ async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
         asked.append(body)
         return b'{"status": 409, "body": {"message": "full"}}'
 
-    authority = Authority.of(KEY)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(KEY)
     token = TokenText(fingerprint=authority.fingerprint, secret=new_secret())
     async with members(a=key) as (cluster, member):
         member.transport.register(JOIN_RPC_METHOD, join, strangers=True)
-        told = Introduction(
+        told = JoinDiscoveryReply(
             cluster_id=cluster.cluster_id,
-            authority=authority.certificate() + Authority.of(OTHER_KEY).certificate(),
+            authority_pem=authority.certificate()
+            + ClusterCertificateAuthority.derive_from_cluster_key(OTHER_KEY).certificate(),
             peer_urls=(member.url,),
             address=None,
         )
@@ -40,7 +41,7 @@ async def test_the_join_secret_is_sent_only_to_members_of_the_tokens_cluster(
 
 async def test_join_request_is_retried_after_a_broken_connection() -> None:
     """It may be the only one, and may have added this node already."""
-    authority = Authority.of(KEY)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(KEY)
     token = TokenText(fingerprint=authority.fingerprint, secret=new_secret())
     async with members(a=KEY) as (cluster, member):
         accept, streams = member.transport._security.accept, []
@@ -56,9 +57,9 @@ async def test_join_request_is_retried_after_a_broken_connection() -> None:
 
         member.transport._security.accept = breaks_twice
         member.transport.register(JOIN_RPC_METHOD, join, strangers=True)
-        told = Introduction(
+        told = JoinDiscoveryReply(
             cluster_id=cluster.cluster_id,
-            authority=authority.certificate(),
+            authority_pem=authority.certificate(),
             peer_urls=(member.url,),
             address=None,
         )
@@ -68,12 +69,19 @@ async def test_join_request_is_retried_after_a_broken_connection() -> None:
 
 def test_join_rejects_a_ca_that_does_not_match_the_tokens_fingerprint() -> None:
     """Whoever answers in the cluster's place does not get the secret."""
-    token = TokenText(fingerprint=Authority.of(KEY).fingerprint, secret=new_secret())
+    token = TokenText(
+        fingerprint=ClusterCertificateAuthority.derive_from_cluster_key(KEY).fingerprint,
+        secret=new_secret(),
+    )
 
-    def told(authority: str) -> Introduction:
-        return Introduction(cluster_id=1, authority=authority, peer_urls=(), address=None)
+    def told(authority: str) -> JoinDiscoveryReply:
+        return JoinDiscoveryReply(cluster_id=1, authority_pem=authority, peer_urls=(), address=None)
 
-    told(Authority.of(KEY).certificate()).verified(token)
-    for other in (Authority.of(OTHER_KEY).certificate(), "", "no certificate"):
+    told(ClusterCertificateAuthority.derive_from_cluster_key(KEY).certificate()).verified(token)
+    for other in (
+        ClusterCertificateAuthority.derive_from_cluster_key(OTHER_KEY).certificate(),
+        "",
+        "no certificate",
+    ):
         with pytest.raises(AdmissionError, match="is not the one in the token"):
             told(other).verified(token)

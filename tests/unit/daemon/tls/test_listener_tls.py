@@ -11,9 +11,9 @@ from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.listener_tls import ListenerTls
 from kingbus.replicas.server.certificate import GeneratedCertificate
-from kingbus.security.authority import Lineage, Trust
+from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.security.certificate_files import (
-    Authorities,
+    CaCertificateBundle,
     CertificatePair,
     read_authorities,
     read_certificate_and_key,
@@ -21,10 +21,10 @@ from kingbus.security.certificate_files import (
 from kingbus.security.reloaded_files import ReloadedFiles
 from kingbus.security.revocations import Revocations
 from kingbus.security.secrets import ClusterSecret
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from tests.support.issued import authority_file, issue
 
-MADE = GeneratedCertificate.make(datetime.now(UTC))
+MADE = GeneratedCertificate.generate_first(datetime.now(UTC))
 
 
 class Listener:
@@ -43,10 +43,10 @@ class Issuer:
     """The cluster's authority, as a test sets it."""
 
     def __init__(self) -> None:
-        self.present: Lineage | None = None
+        self.present: AuthorityLineage | None = None
         self.revocations = Revocations()
 
-    def lineage(self) -> Lineage | None:
+    def lineage(self) -> AuthorityLineage | None:
         return self.present
 
     def revoked(self) -> Revocations:
@@ -55,7 +55,11 @@ class Issuer:
 
 def tls_of(settings, credentials, *listeners, issuer=None) -> ListenerTls:
     return ListenerTls(
-        settings, credentials, Threads(1), issuer=issuer or Issuer(), listeners=lambda: listeners
+        settings,
+        credentials,
+        BlockingCallRunner(1),
+        issuer=issuer or Issuer(),
+        listeners=lambda: listeners,
     )
 
 
@@ -91,7 +95,10 @@ async def test_configured_listener_certificate_overrides_the_cluster_certificate
     """It stays when the cluster has one, until its files are replaced."""
     files = issue(tmp_path)
     kept = ReloadedFiles(
-        "tls.server", files, partial(read_certificate_and_key, *files), CertificatePair.outdated
+        "tls.server",
+        files,
+        partial(read_certificate_and_key, *files),
+        CertificatePair.validity_problem,
     )
     listener = Listener()
     tls = tls_of(ServerTls(), Credentials(server_pair=kept), listener)
@@ -121,7 +128,7 @@ async def test_client_certificates_are_verified_against_the_cluster_ca_or_the_co
     own = tls_of(ServerTls(), Credentials(), listener, issuer=issuer)
     await own.show(MADE)
     assert own.asking_context is None, "there is no key yet"
-    issuer.present = Lineage(trust=Trust(secret=ClusterSecret.generate()))
+    issuer.present = AuthorityLineage(trust=TrustedAuthorities(secret=ClusterSecret.generate()))
     await own.refresh()
     assert own.context is not None
     assert own.asking_context is not None
@@ -135,7 +142,10 @@ async def test_client_certificates_are_verified_against_the_cluster_ca_or_the_co
 
     file = authority_file(tmp_path)
     kept = ReloadedFiles(
-        "tls.server.ca", (file,), partial(read_authorities, file), Authorities.outdated
+        "tls.server.ca",
+        (file,),
+        partial(read_authorities, file),
+        CaCertificateBundle.validity_problem,
     )
     configured = tls_of(ServerTls(), Credentials(server_clients=kept), issuer=issuer)
     await configured.show(MADE)

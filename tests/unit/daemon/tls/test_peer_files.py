@@ -7,18 +7,22 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from kingbus.daemon.tls.peer_tls import PeerFiles
+from kingbus.daemon.tls.peer_tls import PeerCertificateFiles
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER_ROLE, Authority, Identity
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+)
 from kingbus.security.certificate_files import (
-    Authorities,
+    CaCertificateBundle,
     CertificatePair,
     read_authorities,
     read_certificate_and_key,
 )
 from kingbus.security.reloaded_files import ReloadedFiles
-from kingbus.threads import Threads
+from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import receive_one, stranger_hello
 from kingbus.transport.codec import (
     HELLO_LIMITS,
@@ -46,17 +50,17 @@ def files_of(directory, *, host="127.0.0.1", trusted=OTHER_AUTHORITY):
     directory.mkdir()
     cert, key = issue(directory, names=(host,), authority=OTHER_AUTHORITY)
     ca = authority_file(directory, trusted)
-    return PeerFiles(
+    return PeerCertificateFiles(
         pair=ReloadedFiles(
             "tls.peer",
             (cert, key),
             lambda: read_certificate_and_key(cert, key),
-            CertificatePair.outdated,
+            CertificatePair.validity_problem,
         ),
-        authorities=ReloadedFiles(
-            "tls.peer.ca", (ca,), lambda: read_authorities(ca), Authorities.outdated
+        trusted_ca_file=ReloadedFiles(
+            "tls.peer.ca", (ca,), lambda: read_authorities(ca), CaCertificateBundle.validity_problem
         ),
-        runner=Threads(1),
+        runner=BlockingCallRunner(1),
     )
 
 
@@ -132,13 +136,15 @@ async def test_proof_of_cluster_membership_is_sent_only_to_peers_with_a_member_c
     tmp_path, shown
 ):
     """Whoever else had it could pose as the member with the files' key."""
-    authority = Authority.of(KEY)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(KEY)
     async with members(files={"a": files_of(tmp_path / "a")}, a=KEY, b=KEY) as (cluster, a, b):
         context = client_context("")
         if shown == "a client's":
             context.load_cert_chain(issue_to_client(tmp_path, authority=authority))
         elif shown == "a member's":
-            own = Identity(cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER_ROLE)
+            own = MemberCertificateIdentity(
+                cluster_id=cluster.cluster_id, member_id=b.id, role=MEMBER_ROLE
+            )
             made, file = authority.issue(own, datetime.now(UTC)), tmp_path / "b.pem"
             file.write_text(made.key.reveal() + made.certificate)
             context.load_cert_chain(file)
@@ -180,6 +186,6 @@ async def test_certificate_and_ca_mismatch_at_startup_is_reported(tmp_path):
     await files.refresh()
     (state,) = files.states()
     assert "is not signed by an authority in" in state.problem
-    authority_file(tmp_path, OTHER_AUTHORITY).replace(files.authorities.value.path)
+    authority_file(tmp_path, OTHER_AUTHORITY).replace(files.trusted_ca_file.value.path)
     assert await files.refresh()
     assert [each.problem for each in files.states()] == [""]

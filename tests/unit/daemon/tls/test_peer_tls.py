@@ -14,7 +14,12 @@ from kingbus.daemon.tls import peer_tls
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import ChangeKind, MemberChange
 from kingbus.node.dial_back import answer_dial_back, dial_back
-from kingbus.security.authority import MEMBER_ROLE, Authority, Identity, Trust
+from kingbus.security.authority import (
+    MEMBER_ROLE,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+    TrustedAuthorities,
+)
 from kingbus.security.certificate_files import load_pem
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import accept_tls, open_listener
@@ -50,7 +55,7 @@ async def test_cluster_key_received_after_startup_is_used_for_later_peer_tls_con
 
 def impostor(cluster, of, *, key=KEY, role=MEMBER_ROLE, cluster_id=0):
     """A transport that says it is this member, with a certificate that says something else."""
-    certified = Identity(
+    certified = MemberCertificateIdentity(
         cluster_id=cluster_id or cluster.cluster_id, member_id=of.get("certified"), role=role
     )
     return Transport(
@@ -96,21 +101,25 @@ async def test_joining_node_verifies_the_member_against_the_cluster_ca():
     async with members(a=KEY, b=KEY) as (_, a, _b):
         a.transport.register("open", echo, strangers=True)
         a.transport.register("secret", echo)
-        trusting = client_context(Authority.of(KEY).certificate())
+        trusting = client_context(
+            ClusterCertificateAuthority.derive_from_cluster_key(KEY).certificate()
+        )
 
         answer = await call_url(a.url, "open", b"x", timeout_seconds=5, ssl_context=trusting)
         assert answer.body == b"0 x"
         refused = await call_url(a.url, "secret", timeout_seconds=5, ssl_context=trusting)
         assert refused.status == 403
 
-        wrong = client_context(Authority.of(OTHER_KEY).certificate())
+        wrong = client_context(
+            ClusterCertificateAuthority.derive_from_cluster_key(OTHER_KEY).certificate()
+        )
         with pytest.raises(PeerUnreachableError, match="certificate of the other side is refused"):
             await call_url(a.url, "open", timeout_seconds=5, ssl_context=wrong)
 
 
 async def test_client_certificate_is_rejected_on_the_peer_port(tmp_path):
     """The same authority signed it; not even what strangers may ask is answered."""
-    authority = Authority.of(KEY)
+    authority = ClusterCertificateAuthority.derive_from_cluster_key(KEY)
     async with members(a=KEY, b=KEY) as (_, a, _b):
         a.transport.register("open", echo, strangers=True)
         known = client_context(authority.certificate())
@@ -252,8 +261,8 @@ async def test_non_member_connections_to_the_peer_port_log_at_most_one_line(data
 @pytest.mark.parametrize("is_required", [False, True])
 async def test_unparsable_server_certificate_fails_only_that_connection(is_required):
     """Whatever answers at a member's address costs a connection at most."""
-    issued = Authority.of(OTHER_KEY).issue(
-        Identity(cluster_id=1, member_id=2, role=MEMBER_ROLE), datetime.now(UTC)
+    issued = ClusterCertificateAuthority.derive_from_cluster_key(OTHER_KEY).issue(
+        MemberCertificateIdentity(cluster_id=1, member_id=2, role=MEMBER_ROLE), datetime.now(UTC)
     )
     certificate = only_for_openssl(issued.certificate)
     context = server_context("")
@@ -288,8 +297,8 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
         await a.require()
         then = datetime.now(UTC) + timedelta(days=days)
         own = b.transport._security._identity
-        made = peer_tls._PeerTlsContexts.make(own, Trust(secret=KEY), then, None)
-        b.transport._security._made = replace(made, is_due=lambda _now: False)
+        made = peer_tls._PeerTlsContexts.make(own, TrustedAuthorities(secret=KEY), then, None)
+        b.transport._security._made = replace(made, is_renewal_due=lambda _now: False)
         with pytest.raises(PeerUnreachableError, match=reason):
             await b.transport.call(a.id, "anything")
         await eventually(

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kingbus.daemon.tls.peer_trust import PeerTrust
+from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.membership.cluster import Cluster
 from kingbus.node.discovery import _membership_visible_to
 from kingbus.pb.command_pb2 import MemberAttributes, PeerTls
@@ -23,7 +23,7 @@ class Log:
         self.renewed = self.remembered = 0
         self.applied = CLUSTER.index
         self.heard = set()
-        self.trust = PeerTrust(
+        self.trust = PeerCertificateRule(
             SimpleNamespace(
                 state=lambda: self.state,
                 cluster=lambda: CLUSTER,
@@ -62,7 +62,7 @@ async def test_peer_certificates_become_required_once_every_member_has_one():
         await log.trust.step()
         assert not log.trust.is_required
         log.announce(member_id, peer_tls=True)
-    assert not log.trust.lacking()
+    assert not log.trust.members_lacking_certificates()
     log.leads = False
     await log.trust.step()
     assert not log.trust.is_required
@@ -80,7 +80,7 @@ async def test_certificates_are_not_required_while_a_member_runs_an_older_versio
         log.announce(member_id, version=5 if member_id == IDS[1] else 6)
     assert not log.trust.should_announce_tls(IDS[0])
     await log.trust.step()
-    assert (log.trust.is_required, len(log.trust.lacking())) == (False, 3)
+    assert (log.trust.is_required, len(log.trust.members_lacking_certificates())) == (False, 3)
 
 
 def test_member_advertises_tls_support_even_while_other_members_have_no_certificate():

@@ -6,25 +6,25 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.adoption.checks import NotYetError
-from kingbus.procedures.adoption.plan import AdoptionRequest, Step, plan
-from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.adoption.checks import TemporaryObstacleError
+from kingbus.procedures.adoption.plan import AdoptionRequest, AttachStep, plan_attachment
+from kingbus.procedures.adoption.survey import AttachInspection
 from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
 from kingbus.procedures.shared import relay_users
-from kingbus.procedures.shared.channels import Channel, History, Origin, Upstream, origin_of
+from kingbus.procedures.shared.channels import Channel, Origin, SourceLineage, Upstream, origin_of
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.state.instances import Instance
+from kingbus.state.instances import DatabaseInstance
 
 SOURCE, MIDDLE, OTHER, RELAY, OWN = (f"{n * 8}-0000-0000-0000-{n * 12}" for n in "12345")
 LOG = GtidSet.parse(f"{SOURCE}:1-20")
-HISTORY = History(
-    gtids=LOG,
+HISTORY = SourceLineage(
+    source_gtids=LOG,
     relay=frozenset({RELAY, "n1:3390"}),
-    source=frozenset({SOURCE, "db1:3306"}),
-    former_sources=frozenset(),
+    source_identifiers=frozenset({SOURCE, "db1:3306"}),
+    former_source_identifiers=frozenset(),
 )
 WISH = AdoptionRequest(command="kingbus instance add db2:3306 --as ana")
 
@@ -32,27 +32,27 @@ WISH = AdoptionRequest(command="kingbus instance add db2:3306 --as ana")
 def channel(uuid: str, seen: str = "", **fields) -> Channel:
     running = {"address": "up:3306", "receives": "Yes", "applies": True, "is_by_gtid": True}
     link = ReplicaStatus(source_uuid=uuid, **(running | fields))
-    found = Channel(link=link, seen=GtidSet.parse(seen))
+    found = Channel(link=link, received_gtids=GtidSet.parse(seen))
     return replace(found, origin=origin_of(found, HISTORY, is_mariadb=False))
 
 
 def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **fields):
-    facts = Facts(
+    facts = DatabaseServerFacts(
         address="db2:3306",
-        dialect=Dialect.of("mysql", "8.4.0"),
+        dialect=Dialect.from_flavor_and_version("mysql", "8.4.0"),
         uuid=OWN,
         server_id=2,
         executed=GtidSet.parse(f"{SOURCE}:1-{applied}"),
     )
-    survey = Survey(
-        facts=facts,
-        relay=RelayState(is_changed=False, executed=LOG, source_uuid=SOURCE, **(relay or {})),
-        history=HISTORY,
-        channels=channels,
-        purged=GtidSet.parse(f"{SOURCE}:1-{purged}" if purged else ""),
+    survey = AttachInspection(
+        server_state=facts,
+        relay_state=RelayState(is_changed=False, executed=LOG, source_uuid=SOURCE, **(relay or {})),
+        source_history=HISTORY,
+        replication_channels=channels,
+        relay_purged_gtids=GtidSet.parse(f"{SOURCE}:1-{purged}" if purged else ""),
         **fields,
     )
-    return plan(survey, Instance(address="db2:3306"), wish)
+    return plan_attachment(survey, DatabaseInstance(address="db2:3306"), wish)
 
 
 @pytest.mark.parametrize(
@@ -93,30 +93,34 @@ def test_adoption_removes_a_duplicate_channel_unless_its_delay_filters_or_gtids_
 
 def test_adoption_refuses_a_replica_whose_source_has_diverged_from_the_relays():
     gtids = GtidSet.parse(f"{SOURCE}:1-10,{OTHER}:1-50")
-    dialect = Dialect.of("mysql", "8.4.0")
-    facts = Facts(address="b1:3306", dialect=dialect, uuid=OTHER, server_id=1, executed=gtids)
-    shard = replace(channel(OTHER), upstreams=(Upstream(facts=facts, gtids=gtids, place="b1"),))
+    dialect = Dialect.from_flavor_and_version("mysql", "8.4.0")
+    facts = DatabaseServerFacts(
+        address="b1:3306", dialect=dialect, uuid=OTHER, server_id=1, executed=gtids
+    )
+    shard = replace(
+        channel(OTHER), upstreams=(Upstream(facts=facts, gtids=gtids, host_and_port="b1"),)
+    )
     shard = replace(shard, origin=origin_of(shard, HISTORY, is_mariadb=False))
     with pytest.raises(KingbusError, match="gone its own way"):
-        planned(shard, applied=10, wish=replace(WISH, may_promote=False))
+        planned(shard, applied=10, wish=replace(WISH, is_failover_candidate=False))
 
 
 def test_adoption_keeps_a_delayed_replicas_relay_logs_if_the_relay_purged_those_gtids():
     delayed = channel(RELAY, f"{SOURCE}:1-20", delay=3600)
-    assert Step.POINT not in planned(delayed, applied=5, purged=10).changes
+    assert AttachStep.POINT not in planned(delayed, applied=5, purged=10).changes
     with pytest.raises(KingbusError, match="cannot send"):
-        planned(delayed, applied=5, purged=10, wish=replace(WISH, tls={"SSL": "1"}))
+        planned(delayed, applied=5, purged=10, wish=replace(WISH, tls_settings={"SSL": "1"}))
 
 
 def test_working_replica_is_not_repointed_to_a_relay_with_a_stopped_receiver():
     with pytest.raises(KingbusError, match="receiver is stopped"):
         planned(channel(SOURCE), relay={"status": "stopped"})
     stranded = channel(SOURCE, receives="Connecting")
-    assert Step.POINT in planned(stranded, relay={"status": "connecting"}).changes
+    assert AttachStep.POINT in planned(stranded, relay={"status": "connecting"}).changes
 
 
 def test_adoption_waits_for_a_replica_lacking_purged_gtids_but_fails_a_restored_backup():
-    with pytest.raises(NotYetError, match=f"{SOURCE}:6-10"):
+    with pytest.raises(TemporaryObstacleError, match=f"{SOURCE}:6-10"):
         planned(channel(SOURCE), applied=5, purged=10)
     with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):
         planned(applied=5, purged=10)
@@ -125,14 +129,17 @@ def test_adoption_waits_for_a_replica_lacking_purged_gtids_but_fails_a_restored_
 def test_adoption_keeps_the_replicas_replication_user_unless_its_login_is_refused():
     lost = channel(RELAY, receives="Connecting", receive_error=ThreadError(2003, "no route"))
     refused = channel(RELAY, receives="Connecting", receive_error=ThreadError(1045, "denied"))
-    assert Step.POINT not in planned(channel(RELAY)).changes
-    assert (Step.POINT in planned(lost).changes, planned(lost).keeps_login) == (True, True)
-    assert not planned(refused).keeps_login
+    assert AttachStep.POINT not in planned(channel(RELAY)).changes
+    assert (AttachStep.POINT in planned(lost).changes, planned(lost).keeps_replication_user) == (
+        True,
+        True,
+    )
+    assert not planned(refused).keeps_replication_user
 
 
 def test_old_source_is_adopted_by_rejoin_only_if_it_has_no_errant_transactions():
     former = {"retired": frozenset({OWN})}
-    assert Step.REJOIN in planned(relay=former).changes
+    assert AttachStep.REJOIN in planned(relay=former).changes
     with pytest.raises(OwnTransactionsError):
         planned(relay=former, foreign=GtidSet.parse(f"{OWN}:5"))
 
@@ -155,10 +162,20 @@ def user(name: str, channel: str = "", **fields):
     ],
 )
 def test_a_created_user_never_takes_over_another_channels_account(channel, users, name):
-    assert relay_users.choose(relay_users.REPLICA_USER_PREFIX, 2, channel, users) == name
-    assert relay_users.is_created(name, 2)
-    assert not relay_users.is_created(name, 20)
+    assert (
+        relay_users.choose_replication_user_name(relay_users.REPLICA_USER_PREFIX, 2, channel, users)
+        == name
+    )
+    assert relay_users.is_generated_replica_user(name, 2)
+    assert not relay_users.is_generated_replica_user(name, 20)
 
 
 def test_the_user_of_a_long_channel_name_fits_mysqls_limit():
-    assert len(relay_users.choose(relay_users.PROMOTION_USER_PREFIX, 2**32 - 1, "x" * 64, [])) <= 32
+    assert (
+        len(
+            relay_users.choose_replication_user_name(
+                relay_users.PROMOTION_USER_PREFIX, 2**32 - 1, "x" * 64, []
+            )
+        )
+        <= 32
+    )

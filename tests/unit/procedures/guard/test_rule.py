@@ -6,20 +6,27 @@ from dataclasses import replace
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.attachment import next_node
-from kingbus.procedures.guard.rule import Action, Do, choose, decide, readiness, tend
+from kingbus.procedures.attachment import choose_next_relay_node
+from kingbus.procedures.guard.rule import (
+    Action,
+    GuardAction,
+    assess_failover_readiness,
+    decide_failover,
+    decide_server_action,
+    rank_promotable_replicas,
+)
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
-from kingbus.source.choice.fitness import Judgement
-from kingbus.state.instances import Instance
+from kingbus.source.choice.fitness import PromotionAssessment
+from kingbus.state.instances import DatabaseInstance
 
 COOL_DOWN = 600
-FIT = Judgement(address="b:1", verdict="ready")
-BEHIND = Judgement(address="c:1", verdict="behind")
-UNFIT = Judgement(address="d:1", verdict="unfit", reason="d:1 has filters")
-SOURCE = Judgement(address="a:1", verdict="ready")
+FIT = PromotionAssessment(address="b:1", verdict="ready")
+BEHIND = PromotionAssessment(address="c:1", verdict="behind")
+UNFIT = PromotionAssessment(address="d:1", verdict="unfit", reason="d:1 has filters")
+SOURCE = PromotionAssessment(address="a:1", verdict="ready")
 
 
 def view(reach="lost", *, state="", candidate="b:1", obstacle="", since=None, reached_by=()):
@@ -45,7 +52,7 @@ def test_guard_promotes_an_eligible_candidate_only_if_the_dead_source_had_safe_c
         ((), ("b:1",)),
     ):
         now = view(reach, state=state, candidate=begun, obstacle=obstacle, since=since)
-        action = decide(now, standings, cool_down=COOL_DOWN, failed=failed)
+        action = decide_failover(now, standings, cool_down=COOL_DOWN, failed=failed)
         case = now, standings, failed, action
         allowed = {each.address for each in standings if each.is_promotable} - {
             now["source"],
@@ -54,39 +61,49 @@ def test_guard_promotes_an_eligible_candidate_only_if_the_dead_source_had_safe_c
         is_stuck = state == "switched" and begun in failed
         if (reach != "lost" and not is_stuck) or obstacle or since not in {None, COOL_DOWN}:
             allowed = set()
-        if action.do is Do.PROMOTE:
-            is_finishing = state == "switched" and action.target == begun
-            assert is_finishing or action.target in allowed, case
-            assert state != "calling-off" and (state != "begun" or action.target == begun), case
-        elif action.do is Do.CALL_OFF:
+        if action.action is GuardAction.PROMOTE:
+            is_finishing = state == "switched" and action.candidate_address == begun
+            assert is_finishing or action.candidate_address in allowed, case
+            assert state != "calling-off" and (
+                state != "begun" or action.candidate_address == begun
+            ), case
+        elif action.action is GuardAction.CALL_OFF:
             assert state in {"begun", "calling-off"}, case
         else:
-            assert action.do is Do.WATCH and not allowed, case
+            assert action.action is GuardAction.WATCH and not allowed, case
 
 
 @pytest.mark.parametrize(
     ("now", "failed", "wanted"),
     [
-        (view(), (), Action(Do.PROMOTE, "b:1")),
-        (view(), ("b:1",), Action(Do.PROMOTE, "c:1")),
+        (view(), (), Action(GuardAction.PROMOTE, "b:1")),
+        (view(), ("b:1",), Action(GuardAction.PROMOTE, "c:1")),
         # What another guard has left is finished, also with the second best.
-        (view(state="begun", candidate="c:1"), (), Action(Do.PROMOTE, "c:1")),
-        (view("heard", state="switched", obstacle="x", since=0), (), Action(Do.PROMOTE, "b:1")),
-        (view("heard", state="begun"), (), Action(Do.CALL_OFF)),
-        (view(state="begun"), ("b:1",), Action(Do.CALL_OFF)),
-        (view("unknown", state="begun"), (), Action(Do.WATCH)),
-        (view("unknown", state="calling-off"), (), Action(Do.CALL_OFF)),
+        (view(state="begun", candidate="c:1"), (), Action(GuardAction.PROMOTE, "c:1")),
+        (
+            view("heard", state="switched", obstacle="x", since=0),
+            (),
+            Action(GuardAction.PROMOTE, "b:1"),
+        ),
+        (view("heard", state="begun"), (), Action(GuardAction.CALL_OFF)),
+        (view(state="begun"), ("b:1",), Action(GuardAction.CALL_OFF)),
+        (view("unknown", state="begun"), (), Action(GuardAction.WATCH)),
+        (view("unknown", state="calling-off"), (), Action(GuardAction.CALL_OFF)),
         # The candidate has died after the switch.
-        (view(state="switched"), (), Action(Do.PROMOTE, "c:1")),
-        (view("heard", state="switched"), ("b:1",), Action(Do.PROMOTE, "c:1")),
-        (view("heard", state="begun") | {"maintenance_until": "soon"}, (), Action(Do.WATCH)),
-        (view("reached", reached_by=["n2", "n3"]), (), Action(Do.WATCH)),
-        (view(obstacle="not safe"), (), Action(Do.WATCH, why="not safe")),
-        (view("heard", obstacle="not safe"), (), Action(Do.WATCH)),
+        (view(state="switched"), (), Action(GuardAction.PROMOTE, "c:1")),
+        (view("heard", state="switched"), ("b:1",), Action(GuardAction.PROMOTE, "c:1")),
+        (
+            view("heard", state="begun") | {"maintenance_until": "soon"},
+            (),
+            Action(GuardAction.WATCH),
+        ),
+        (view("reached", reached_by=["n2", "n3"]), (), Action(GuardAction.WATCH)),
+        (view(obstacle="not safe"), (), Action(GuardAction.WATCH, obstacle="not safe")),
+        (view("heard", obstacle="not safe"), (), Action(GuardAction.WATCH)),
     ],
 )
 def test_guard_decides_to_wait_or_promote_based_on_source_and_candidate_state(now, failed, wanted):
-    assert decide(now, [UNFIT, BEHIND, FIT], cool_down=COOL_DOWN, failed=failed) == wanted
+    assert decide_failover(now, [UNFIT, BEHIND, FIT], cool_down=COOL_DOWN, failed=failed) == wanted
 
 
 @pytest.mark.parametrize(
@@ -99,14 +116,17 @@ def test_guard_decides_to_wait_or_promote_based_on_source_and_candidate_state(no
     ],
 )
 def test_the_guard_reports_in_advance_why_a_failover_would_not_work(now, standings, words):
-    ready, why = choose(now, standings, cool_down=COOL_DOWN)
+    ready, why = rank_promotable_replicas(now, standings, cool_down=COOL_DOWN)
     assert not ready and words in why
 
 
 def test_patient_guard_waits_for_an_unreachable_source_unless_the_source_lost_commits():
-    assert decide(view(), [FIT], cool_down=0, is_patient=True).do is Do.WATCH
+    assert decide_failover(view(), [FIT], cool_down=0, is_patient=True).action is GuardAction.WATCH
     rolled_back = view() | {"lost_commits": "lacks commits"}
-    assert decide(rolled_back, [FIT], cool_down=0, is_patient=True).do is Do.PROMOTE
+    assert (
+        decide_failover(rolled_back, [FIT], cool_down=0, is_patient=True).action
+        is GuardAction.PROMOTE
+    )
 
 
 HAD = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:1-9")
@@ -126,41 +146,51 @@ def tended(now, entry, facts):
 
     def step(now, entry, facts):
         usual = {"uuid": "u", "executed": HAD, "started": 2, "guards": READ_ONLY}
-        usual["dialect"] = Dialect.of_server("8.4.0")
-        found = Facts(address="", server_id=1, **usual | facts)
-        recorded = Instance(**{"identity": "u", "started": 1} | entry)
-        return tend(view("heard") | {"semi_sync": True} | now, recorded, found, {"relay:1"})
+        usual["dialect"] = Dialect.from_version_string("8.4.0")
+        found = DatabaseServerFacts(address="", server_id=1, **usual | facts)
+        recorded = DatabaseInstance(**{"identity": "u", "started": 1} | entry)
+        return decide_server_action(
+            view("heard") | {"semi_sync": True} | now, recorded, found, {"relay:1"}
+        )
 
-    assert step(now, entry, facts | {"uuid": "stranger"}) is Do.WATCH
-    assert step(now, entry | {"is_wiped": True}, facts) is Do.WATCH
-    assert step(now, entry | {"role": "seeding"}, facts) is Do.WATCH
-    assert step(now | view(state="begun"), entry, facts) is Do.WATCH
+    assert step(now, entry, facts | {"uuid": "stranger"}) is GuardAction.WATCH
+    assert step(now, entry | {"is_wiped": True}, facts) is GuardAction.WATCH
+    assert step(now, entry | {"role": "seeding"}, facts) is GuardAction.WATCH
+    assert step(now | view(state="begun"), entry, facts) is GuardAction.WATCH
     paused = step(now | {"maintenance_until": "soon"}, entry, facts)
-    assert paused in {Do.WATCH, Do.NOTE_START, Do.NOTE_WIPE}
+    assert paused in {GuardAction.WATCH, GuardAction.NOTE_START, GuardAction.NOTE_WIPE}
     return step(now, entry, facts)
 
 
 @pytest.mark.parametrize(
     ("now", "facts", "wanted"),
     [
-        ({}, {}, Do.OPEN),
-        ({}, {"guards": frozenset()}, Do.NOTE_START),
-        ({"reach": "reached"}, {}, Do.WATCH),
-        ({"reach": "reached"}, {"semi_sync": OFF}, Do.PROTECT),
-        ({}, {"semi_sync": WEAK}, Do.PROTECT),
-        ({}, {"semi_sync": None}, Do.PROTECT),
-        ({}, {"links": (RUNS,)}, Do.WATCH),
-        ({"reach": "lost", "lost_commits": "lacks"}, {}, Do.WATCH),
-        ({"reach": "lost", "lost_commits": "lacks"}, {"guards": frozenset()}, Do.FENCE),
-        ({"primary_evidence": "wrote"}, {"links": (RUNS,)}, Do.WATCH),
-        ({"primary_evidence": "wrote"}, {"links": (ReplicaStatus(address="gone:1"),)}, Do.OPEN),
-        ({"primary_evidence": "promoted"}, {"links": (RUNS,)}, Do.OPEN),
-        ({"primary_evidence": "standby"}, {}, Do.WATCH),
+        ({}, {}, GuardAction.OPEN),
+        ({}, {"guards": frozenset()}, GuardAction.NOTE_START),
+        ({"reach": "reached"}, {}, GuardAction.WATCH),
+        ({"reach": "reached"}, {"semi_sync": OFF}, GuardAction.PROTECT),
+        ({}, {"semi_sync": WEAK}, GuardAction.PROTECT),
+        ({}, {"semi_sync": None}, GuardAction.PROTECT),
+        ({}, {"links": (RUNS,)}, GuardAction.WATCH),
+        ({"reach": "lost", "lost_commits": "lacks"}, {}, GuardAction.WATCH),
+        ({"reach": "lost", "lost_commits": "lacks"}, {"guards": frozenset()}, GuardAction.FENCE),
+        ({"primary_evidence": "wrote"}, {"links": (RUNS,)}, GuardAction.WATCH),
+        (
+            {"primary_evidence": "wrote"},
+            {"links": (ReplicaStatus(address="gone:1"),)},
+            GuardAction.OPEN,
+        ),
+        ({"primary_evidence": "promoted"}, {"links": (RUNS,)}, GuardAction.OPEN),
+        ({"primary_evidence": "standby"}, {}, GuardAction.WATCH),
         # What an operator has set stays.
-        ({}, {"started": 1, "semi_sync": OFF}, Do.WATCH),
-        ({}, {"set_by_hand": READ_ONLY}, Do.NOTE_START),
-        ({}, {"semi_sync": OFF, "set_by_hand": {OFF.variable("enabled")}}, Do.OPEN),
-        ({"semi_sync": False}, {"semi_sync": OFF}, Do.OPEN),
+        ({}, {"started": 1, "semi_sync": OFF}, GuardAction.WATCH),
+        ({}, {"set_by_hand": READ_ONLY}, GuardAction.NOTE_START),
+        (
+            {},
+            {"semi_sync": OFF, "set_by_hand": {OFF.variable_name_for("enabled")}},
+            GuardAction.OPEN,
+        ),
+        ({"semi_sync": False}, {"semi_sync": OFF}, GuardAction.OPEN),
     ],
 )
 def test_guard_enables_semi_sync_on_a_restarted_source_before_making_it_writable(
@@ -172,12 +202,16 @@ def test_guard_enables_semi_sync_on_a_restarted_source_before_making_it_writable
 @pytest.mark.parametrize(
     ("entry", "facts", "wanted"),
     [
-        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY}, Do.OPEN),
-        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY, "started": 1}, Do.OPEN),
-        ({"started": 0}, {}, Do.OPEN),
-        ({"started": 0}, {"set_by_hand": READ_ONLY}, Do.NOTE_START),
-        ({"started": 0}, {"dialect": Dialect.of_server("5.7.44")}, Do.NOTE_START),
-        ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, Do.NOTE_START),
+        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY}, GuardAction.OPEN),
+        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY, "started": 1}, GuardAction.OPEN),
+        ({"started": 0}, {}, GuardAction.OPEN),
+        ({"started": 0}, {"set_by_hand": READ_ONLY}, GuardAction.NOTE_START),
+        (
+            {"started": 0},
+            {"dialect": Dialect.from_version_string("5.7.44")},
+            GuardAction.NOTE_START,
+        ),
+        ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, GuardAction.NOTE_START),
     ],
 )
 def test_guard_makes_the_source_writable_unless_an_operator_may_have_set_read_only(
@@ -189,30 +223,30 @@ def test_guard_makes_the_source_writable_unless_an_operator_may_have_set_read_on
 
 def test_guard_promotes_a_lagging_candidate_but_does_not_report_it_as_ready():
     slow = replace(BEHIND, seconds_behind=300)
-    assert decide(view(), [slow], cool_down=0) == Action(Do.PROMOTE, "c:1")
-    assert readiness(view("heard"), [slow], cool_down=0)[0] == ""
-    assert readiness(view("heard"), [slow, FIT], cool_down=0) == ("b:1", "")
+    assert decide_failover(view(), [slow], cool_down=0) == Action(GuardAction.PROMOTE, "c:1")
+    assert assess_failover_readiness(view("heard"), [slow], cool_down=0)[0] == ""
+    assert assess_failover_readiness(view("heard"), [slow, FIT], cool_down=0) == ("b:1", "")
 
 
 @pytest.mark.parametrize(
     ("entry", "facts", "wanted"),
     [
-        ({}, {}, Do.NOTE_START),
-        ({}, {"guards": frozenset()}, Do.FENCE),
-        ({}, {"semi_sync": ON}, Do.REJOIN),
-        ({"started": 2}, {"semi_sync": ON}, Do.REJOIN),
-        ({"started": 2}, {"semi_sync": replace(ON, waiting=1)}, Do.REJOIN),
-        ({}, {"links": (ReplicaStatus(address="relay:1"),)}, Do.REJOIN),
-        ({"started": 2}, {"links": (ReplicaStatus(address="relay:1"),)}, Do.WATCH),
-        ({"started": 2}, {"links": (REFUSED,)}, Do.REJOIN),
-        ({}, {"links": (), "guards": frozenset()}, Do.WATCH),
-        ({}, {"links": (), "executed": GtidSet()}, Do.NOTE_WIPE),
-        (LOST, {"links": ()}, Do.REJOIN),
-        (LOST, {"links": (), "executed": GtidSet()}, Do.NOTE_WIPE),
-        ({}, {"guards": frozenset(), "loading": "a dump"}, Do.WATCH),
-        (LOST | {"started": 2}, {"guards": frozenset(), "loading": "a dump"}, Do.FENCE),
-        (LOST | {"held": "confirmed", "started": 2}, {"links": ()}, Do.WATCH),
-        (LOST | {"held": "confirmed"}, {"links": (), "guards": frozenset()}, Do.FENCE),
+        ({}, {}, GuardAction.NOTE_START),
+        ({}, {"guards": frozenset()}, GuardAction.FENCE),
+        ({}, {"semi_sync": ON}, GuardAction.REJOIN),
+        ({"started": 2}, {"semi_sync": ON}, GuardAction.REJOIN),
+        ({"started": 2}, {"semi_sync": replace(ON, waiting=1)}, GuardAction.REJOIN),
+        ({}, {"links": (ReplicaStatus(address="relay:1"),)}, GuardAction.REJOIN),
+        ({"started": 2}, {"links": (ReplicaStatus(address="relay:1"),)}, GuardAction.WATCH),
+        ({"started": 2}, {"links": (REFUSED,)}, GuardAction.REJOIN),
+        ({}, {"links": (), "guards": frozenset()}, GuardAction.WATCH),
+        ({}, {"links": (), "executed": GtidSet()}, GuardAction.NOTE_WIPE),
+        (LOST, {"links": ()}, GuardAction.REJOIN),
+        (LOST, {"links": (), "executed": GtidSet()}, GuardAction.NOTE_WIPE),
+        ({}, {"guards": frozenset(), "loading": "a dump"}, GuardAction.WATCH),
+        (LOST | {"started": 2}, {"guards": frozenset(), "loading": "a dump"}, GuardAction.FENCE),
+        (LOST | {"held": "confirmed", "started": 2}, {"links": ()}, GuardAction.WATCH),
+        (LOST | {"held": "confirmed"}, {"links": (), "guards": frozenset()}, GuardAction.FENCE),
     ],
 )
 def test_guard_turns_every_server_except_the_source_into_a_read_only_replica(entry, facts, wanted):
@@ -222,28 +256,28 @@ def test_guard_turns_every_server_except_the_source_into_a_read_only_replica(ent
 @pytest.mark.parametrize(
     ("version", "now", "link", "wanted"),
     [
-        ("10.11.6-MariaDB", {}, {}, Do.MOVE),
-        ("10.11.6-MariaDB", {}, {"has_backlog": True}, Do.WATCH),
-        ("5.7.44", {}, {"has_backlog": True}, Do.MOVE),
-        ("8.0.23", {}, {}, Do.WATCH),
-        ("5.7.44", {}, {"receives": "No"}, Do.WATCH),
-        ("5.7.44", {}, {"applies": False}, Do.WATCH),
-        ("5.7.44", {}, {"is_by_gtid": False}, Do.WATCH),
-        ("5.7.44", {}, {"address": "elsewhere:1"}, Do.WATCH),
-        ("5.7.44", {}, {"receive_error": ThreadError(1045)}, Do.WATCH),
-        ("5.7.44", view("lost"), {}, Do.WATCH),
-        ("5.7.44", view("heard", state="begun", candidate="c:1"), {}, Do.WATCH),
+        ("10.11.6-MariaDB", {}, {}, GuardAction.MOVE),
+        ("10.11.6-MariaDB", {}, {"has_backlog": True}, GuardAction.WATCH),
+        ("5.7.44", {}, {"has_backlog": True}, GuardAction.MOVE),
+        ("8.0.23", {}, {}, GuardAction.WATCH),
+        ("5.7.44", {}, {"receives": "No"}, GuardAction.WATCH),
+        ("5.7.44", {}, {"applies": False}, GuardAction.WATCH),
+        ("5.7.44", {}, {"is_by_gtid": False}, GuardAction.WATCH),
+        ("5.7.44", {}, {"address": "elsewhere:1"}, GuardAction.WATCH),
+        ("5.7.44", {}, {"receive_error": ThreadError(1045)}, GuardAction.WATCH),
+        ("5.7.44", view("lost"), {}, GuardAction.WATCH),
+        ("5.7.44", view("heard", state="begun", candidate="c:1"), {}, GuardAction.WATCH),
     ],
 )
 def test_guard_repoints_a_replica_that_cannot_connect_to_its_only_relay_node(
     version, now, link, wanted
 ):
     stuck = replace(RUNS, receives="Connecting", receive_error=ThreadError(2003), is_by_gtid=True)
-    facts = {"dialect": Dialect.of_server(version), "links": (replace(stuck, **link),)}
+    facts = {"dialect": Dialect.from_version_string(version), "links": (replace(stuck, **link),)}
     assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted
 
 
 def test_replica_repointing_cycles_through_live_nodes_and_never_bypasses_a_proxy():
     sources = {"nodes": [{"host": host, "port": 1, "up": host != "b"} for host in "abcd"]}
-    assert [next_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
-    assert next_node(sources, "proxy:1") is None
+    assert [choose_next_relay_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
+    assert choose_next_relay_node(sources, "proxy:1") is None

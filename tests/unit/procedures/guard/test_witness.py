@@ -4,17 +4,17 @@ from dataclasses import replace
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.guard import testimony_file, witness
-from kingbus.procedures.guard.backlog import Backlog
+from kingbus.procedures.guard.backlog import CatchUpTimeEstimator
 from kingbus.procedures.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_UNWATCHED_REASON
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
-PROTECTED = Facts(
+PROTECTED = DatabaseServerFacts(
     address="a:1",
-    dialect=Dialect.of_server("8.4.0"),
+    dialect=Dialect.from_version_string("8.4.0"),
     uuid=UUID,
     server_id=1,
     executed=GtidSet(),
@@ -27,58 +27,64 @@ KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 def test_announced_semi_sync_shutdown_marks_commits_unsafe_before_it_takes_effect():
     seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_connection_refused(102)
-    assert seen.doubt(200, seconds_since_outage=5000) == SEMI_SYNC_SEEN_OFF_REASON
+    assert seen.unsafe_commits_reason(200, seconds_since_outage=5000) == SEMI_SYNC_SEEN_OFF_REASON
 
 
 def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
     assert (
-        KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).doubt(101, 0)
+        KNOWN.after_poll(UNPROTECTED, 101, has_notice=False).unsafe_commits_reason(101, 0)
         == SEMI_SYNC_SEEN_OFF_REASON
     )
-    assert KNOWN.after_poll(restarted, 101, has_notice=False).doubt(101, 0) == ""
+    assert KNOWN.after_poll(restarted, 101, has_notice=False).unsafe_commits_reason(101, 0) == ""
 
 
 def test_source_monitored_until_it_died_can_still_be_failed_over_minutes_later():
     testimony = KNOWN
     for now in range(101, 400):
         testimony = testimony.after_connection_refused(now)
-    assert testimony.doubt(400, seconds_since_outage=0) == ""
+    assert testimony.unsafe_commits_reason(400, seconds_since_outage=0) == ""
 
 
 def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage():
-    assert KNOWN.doubt(400, seconds_since_outage=5000) == ""
-    assert KNOWN.doubt(400, seconds_since_outage=10) == SOURCE_UNWATCHED_REASON
+    assert KNOWN.unsafe_commits_reason(400, seconds_since_outage=5000) == ""
+    assert KNOWN.unsafe_commits_reason(400, seconds_since_outage=10) == SOURCE_UNWATCHED_REASON
     assert (
-        KNOWN.after_connection_refused(390).doubt(400, seconds_since_outage=10)
+        KNOWN.after_connection_refused(390).unsafe_commits_reason(400, seconds_since_outage=10)
         == SOURCE_UNWATCHED_REASON
     )
 
 
 def test_monitoring_gap_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
-    assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).doubt(400, 0) == ""
+    assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).unsafe_commits_reason(400, 0) == ""
     assert (
-        KNOWN.after_poll(restarted, 399, has_notice=False).doubt(400, 0) == SOURCE_UNWATCHED_REASON
+        KNOWN.after_poll(restarted, 399, has_notice=False).unsafe_commits_reason(400, 0)
+        == SOURCE_UNWATCHED_REASON
     )
 
 
 def test_evidence_of_semi_sync_being_off_survives_guard_restart_until_the_relay_has_it(tmp_path):
     before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
-    before.change("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
+    before.update_evidence("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
     before.save()
     after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
-    assert (after.about("a:1").seen, after.about("b:1").seen) == (SEMI_SYNC_SEEN_OFF_REASON, "")
-    after.change("a:1", lambda each: each.settled(0))
+    assert (after.evidence_for_source("a:1").seen, after.evidence_for_source("b:1").seen) == (
+        SEMI_SYNC_SEEN_OFF_REASON,
+        "",
+    )
+    after.update_evidence("a:1", lambda each: each.reset_as_safe(0))
     assert not list(tmp_path.iterdir())
 
 
 def test_replica_catch_up_time_is_estimated_from_the_apply_rate():
     link = ReplicaStatus(received=GtidSet.parse(f"{UUID}:1-620"))
-    backlog = Backlog()
+    backlog = CatchUpTimeEstimator()
     looks = [
         replace(PROTECTED, executed=GtidSet.parse(f"{UUID}:1-{count}"), links=(link,))
         for count in (10, 12, 20, 620)
     ]
     times = 0, 1, 5, 6
-    assert [backlog.seconds(*each) for each in zip(looks, times, strict=True)] == [0, 0, 300, 0]
+    assert [
+        backlog.estimate_catch_up_seconds(*each) for each in zip(looks, times, strict=True)
+    ] == [0, 0, 300, 0]

@@ -8,9 +8,9 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.procedures.mistakes.log.later_log import LaterLog
-from kingbus.procedures.mistakes.log.mistakes import Mistake, TableChanges
-from kingbus.procedures.mistakes.shapes import Catalogue
+from kingbus.procedures.mistakes.log.later_log import LaterChangeCollector
+from kingbus.procedures.mistakes.log.mistakes import TableChanges, UnwantedTransactions
+from kingbus.procedures.mistakes.shapes import SchemaReader
 from kingbus.servers.privileges import Grants
 from kingbus.statements.statement import Table
 from tests.support.changes import query
@@ -34,9 +34,9 @@ def ask(text: str, names: Sequence[Any]) -> list[tuple[Any, ...]]:
 
 
 def unread_after(log: str, *, turn: int = 1) -> str:
-    mistake = Mistake(io.BytesIO())
+    mistake = UnwantedTransactions(io.BytesIO())
     mistake.uses[OWN] = TableChanges(turn=turn)
-    later = LaterLog(mistake, ())
+    later = LaterChangeCollector(mistake, ())
     later.cutter.has_checksums = False
     for text in log.split("; "):
         body = query(text)
@@ -44,8 +44,8 @@ def unread_after(log: str, *, turn: int = 1) -> str:
         head = EventHeader(
             timestamp=0, type=EventType.QUERY, server_id=1, size=size, log_pos=0, flags=0
         )
-        later.cutter.take(head.encode() + body)
-    later.check_indirect_writes(Catalogue(ask, GRANTS, is_mariadb=True))
+        later.cutter.feed(head.encode() + body)
+    later.check_indirect_writes(SchemaReader(ask, GRANTS, is_mariadb=True))
     return later.unread.get(OWN, "")
 
 

@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from kingbus.procedures.mistakes.columns.ambiguous_values import is_value_ambiguous
-from kingbus.procedures.mistakes.columns.former_types import as_specified
+from kingbus.procedures.mistakes.columns.former_types import definition_from_ddl
 from kingbus.procedures.mistakes.columns.matching import map_columns
-from kingbus.rows.agreement import BLOBS, LOGGED_AS
-from kingbus.rows.column_map import ColumnMap, Unknown
-from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import AlteredError
+from kingbus.rows.agreement import BINLOG_TYPES_BY_SQL_TYPE, LENGTH_PREFIX_BYTES_BY_BLOB_TYPE
+from kingbus.rows.column_map import ColumnMap, UnloggedColumnAttribute
+from kingbus.rows.definitions import ColumnDefinition
+from kingbus.rows.errors import TableAlteredError
 from kingbus.rows.table_maps import Column, MappedTable
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table, read_statement
@@ -22,15 +22,19 @@ CREATE = "CREATE TABLE t (a INT, b INT, v VARCHAR(9), d DECIMAL(8,2), e ENUM('x'
 def history_of(texts: list[str]) -> TableHistory:
     history = TableHistory()
     for text in texts:
-        history.add(read_statement(text, "shop"))
+        history.add_ddl_statement(read_statement(text, "shop"))
     return history
 
 
-def defined_by(texts: list[str]) -> list[Definition]:
-    like = Definition(name="", type="", charset="utf8mb4")
+def defined_by(texts: list[str]) -> list[ColumnDefinition]:
+    like = ColumnDefinition(name="", type="", charset="utf8mb4")
     return [
-        replace(as_specified(spec, like), name=spec.name, is_nullable=spec.is_nullable is not False)
-        for spec in history_of(texts).follow(T, len(texts)).former or ()
+        replace(
+            definition_from_ddl(spec, like),
+            name=spec.name,
+            is_nullable=spec.is_nullable is not False,
+        )
+        for spec in history_of(texts).get_schema_history(T, len(texts)).initial_columns or ()
     ]
 
 
@@ -39,13 +43,21 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
     texts = [CREATE, *(f"ALTER TABLE t {each}" for each in script.split("; "))]
     columns = [
         Column(
-            type=LOGGED_AS[each.type][0],
-            metadata={"varchar": each.octets, "decimal": 0x208, **BLOBS}.get(each.type, 0),
+            type=BINLOG_TYPES_BY_SQL_TYPE[each.type][0],
+            metadata={
+                "varchar": each.max_length_bytes,
+                "decimal": 0x208,
+                **LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
+            }.get(each.type, 0),
             name="",
         )
         for each in defined_by([CREATE])
     ]
-    course = history_of(texts).follow(T, 1) if has_create else history_of(texts[1:]).follow(T, 0)
+    course = (
+        history_of(texts).get_schema_history(T, 1)
+        if has_create
+        else history_of(texts[1:]).get_schema_history(T, 0)
+    )
     table = MappedTable(schema="shop", name="t", columns=columns)
     return map_columns(course, table, defined_by(texts))
 
@@ -70,7 +82,7 @@ def test_column_positions_are_mapped_through_alter_table(
 
 def test_ambiguous_column_reordering_is_resolved_only_with_the_create_table_statement() -> None:
     script = "MODIFY v TEXT FIRST; MODIFY b BIGINT"
-    with pytest.raises(AlteredError, match="where column v stood"):
+    with pytest.raises(TableAlteredError, match="where column v stood"):
         mapped(script)
     assert mapped(script, has_create=True).places == (1, 2, 0, 3, 4)
 
@@ -79,7 +91,7 @@ def test_ambiguous_column_reordering_is_resolved_only_with_the_create_table_stat
 def test_mapping_adjacent_columns_of_equal_type_needs_the_create_table_statement(
     script: str,
 ) -> None:
-    with pytest.raises(AlteredError, match=r"where column . stood"):
+    with pytest.raises(TableAlteredError, match=r"where column . stood"):
         mapped(script)
     assert mapped(script, has_create=True).places[1] == 0
 
@@ -97,15 +109,22 @@ def test_mapping_adjacent_columns_of_equal_type_needs_the_create_table_statement
     ],
 )
 def test_the_error_for_an_ambiguous_alter_table_names_the_column(script: str, reason: str) -> None:
-    with pytest.raises(AlteredError, match=reason):
+    with pytest.raises(TableAlteredError, match=reason):
         mapped(script, has_create=True)
 
 
 def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown() -> None:
     script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
     blind, informed = mapped(script), mapped(script, has_create=True)
-    unknown = {each.then.name: each.what for each in blind.unknown_definitions}
-    assert unknown == {"a": Unknown.SIGN, "v": Unknown.CHARACTER_SET, "e": Unknown.MEMBERS}
+    unknown = {
+        each.assumed_old_definition.name: each.unlogged_attribute
+        for each in blind.unknown_definitions
+    }
+    assert unknown == {
+        "a": UnloggedColumnAttribute.SIGN,
+        "v": UnloggedColumnAttribute.CHARACTER_SET,
+        "e": UnloggedColumnAttribute.MEMBERS,
+    }
     assert not informed.unknown_definitions
     assert not mapped(f"{script}, ALGORITHM=INPLACE").unknown_definitions
 
@@ -139,9 +158,12 @@ def test_undo_assumes_a_column_added_later_holds_its_original_default() -> None:
         "ADD x INT DEFAULT 1, ADD y TEXT, ADD z INT NOT NULL, ADD n DATETIME DEFAULT NOW(),"
         " ADD s SERIAL; CHANGE x w BIGINT DEFAULT 2; ALTER z SET DEFAULT 3"
     )
-    assert (found.added, set(found.unknown)) == ({"w": "1", "y": "NULL", "z": "0"}, {"n", "s"})
+    assert (found.added_column_values, set(found.unknown_value_reasons)) == (
+        {"w": "1", "y": "NULL", "z": "0"},
+        {"n", "s"},
+    )
 
 
 def test_an_unknown_column_position_suggests_binlog_row_metadata_full() -> None:
-    with pytest.raises(AlteredError, match="binlog_row_metadata=FULL"):
+    with pytest.raises(TableAlteredError, match="binlog_row_metadata=FULL"):
         mapped("DROP b, MODIFY v TEXT")

@@ -8,7 +8,7 @@ from kingbus.binlog.checksum import append_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
-from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.statements.statement import Table
 
 
@@ -24,12 +24,14 @@ def rows(text: bytes) -> bytes:
 
 
 def kept(data: bytes) -> list[bytes]:
-    mistake = Mistake(io.BytesIO())
-    mistake.begin("0-1-1", has_checksums=True)
+    mistake = UnwantedTransactions(io.BytesIO())
+    mistake.begin_transaction("0-1-1", has_checksums=True)
     for at in range(0, len(data), 7):
-        mistake.take(data[at : at + 7])
-    mistake.end()
-    return [each[-1:] for run in mistake.runs(Table("s", "t")) for each in run.events]
+        mistake.feed(data[at : at + 7])
+    mistake.end_transaction()
+    return [
+        each[-1:] for run in mistake.iter_row_event_groups(Table("s", "t")) for each in run.events
+    ]
 
 
 def test_undo_ignores_row_events_rolled_back_to_a_savepoint() -> None:

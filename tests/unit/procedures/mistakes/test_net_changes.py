@@ -7,11 +7,11 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from kingbus.procedures.mistakes.log.changes import (
-    Change,
     KeyedRowTracker,
-    LaterOutcome,
     LaterRowChange,
-    Step,
+    LaterRowOutcome,
+    NetRowChange,
+    RowImagePair,
     UndoRowChange,
     net_changes_without_key,
 )
@@ -26,39 +26,41 @@ KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
     original = {key: [key, "a"] for key in "12"}
     table = dict(original)
-    steps: list[Step] = []
+    steps: list[RowImagePair] = []
     for old, new, value in moves:
         if (old in table or new) and (new == old or new not in table):
             steps.append((table.pop(old, []), [new, value] if new else []))
             if new:
                 table[new] = [new, value]
-    changes = list(KeyedRowTracker([0]).changes(steps))
+    changes = list(KeyedRowTracker([0]).iter_net_changes(steps))
     for each in changes:
-        assert not each.is_broken
-        assert not each.left or table.pop(each.left[0]) == each.left
-    rows = [*table.values(), *(each.former for each in changes if each.former)]
+        assert not each.has_interleaved_change
+        assert not each.after_image or table.pop(each.after_image[0]) == each.after_image
+    rows = [*table.values(), *(each.before_image for each in changes if each.before_image)]
     assert sorted(rows) == list(original.values())
 
 
 def test_undo_keeps_concurrent_changes_to_other_columns_and_flags_same_column_conflicts() -> None:
     first = (["1", "a", "b"], ["1", "x", "b"])
-    (kept,) = KeyedRowTracker([0]).changes([first, (["1", "x", "theirs"], [])])
-    assert kept == Change(["1", "a", "theirs"], [])
-    (conflict,) = KeyedRowTracker([0]).changes([first, (["1", "theirs", "b"], [])])
-    assert conflict.is_broken
+    (kept,) = KeyedRowTracker([0]).iter_net_changes([first, (["1", "x", "theirs"], [])])
+    assert kept == NetRowChange(["1", "a", "theirs"], [])
+    (conflict,) = KeyedRowTracker([0]).iter_net_changes([first, (["1", "theirs", "b"], [])])
+    assert conflict.has_interleaved_change
 
 
 def test_undo_restores_only_the_newest_of_two_deleted_rows_with_the_same_key() -> None:
-    changes = KeyedRowTracker([0]).changes([(["1", "a"], []), (["1", "b"], [])])
-    assert [each.is_broken for each in changes] == [True, False]
+    changes = KeyedRowTracker([0]).iter_net_changes([(["1", "a"], []), (["1", "b"], [])])
+    assert [each.has_interleaved_change for each in changes] == [True, False]
 
 
 def test_identical_rows_of_a_keyless_table_are_tracked_by_count() -> None:
     changes = net_changes_without_key([(["a"], ["b"]), (["b"], []), (["a"], [])])
-    assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
+    assert list(changes) == [
+        NetRowChange(["a"], [], duplicate_count=2, duplicate_index=number) for number in (0, 1)
+    ]
 
 
-def history(text: str) -> list[Step]:
+def history(text: str) -> list[RowImagePair]:
     """`1ab>1xb` is a mistake in a row of three columns; `~` is others' work, `<` an undo."""
     kinds = {">": lambda *sides: sides, "~": LaterRowChange, "<": UndoRowChange}
     return [
@@ -70,52 +72,52 @@ def history(text: str) -> list[Step]:
 @pytest.mark.parametrize(
     ("steps", "fate"),
     [
-        ("1ab>1xb 1xb~1xc ~2xb 2xb~", LaterOutcome.LEFT),
-        ("1ab>1xb 1xb~1yb 1yb~1xb", LaterOutcome.REWRITTEN),
-        ("1ab>1xb 1xb~ ~1xb", LaterOutcome.REWRITTEN),
-        ("1ab>1xb 1xb~2xb ~1ab", LaterOutcome.MOVED),
-        ("1ab>2ab 2ab~1ab", LaterOutcome.REWRITTEN),
-        (">1ab 1ab~2ab 2ab~3ab", LaterOutcome.MOVED),
-        (">1ab 1ab~2ab 2ab~", LaterOutcome.REWRITTEN),
-        ("1ab> ~1ab 1ab~", LaterOutcome.REWRITTEN),
-        ("1ab> ~1zz 1zz~", LaterOutcome.LEFT),
-        ("1ab> >1xy 1xy~ ~1xy", LaterOutcome.REWRITTEN),
-        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", LaterOutcome.LEFT),
-        ("1ab>1xb ~1xc", LaterOutcome.REWRITTEN),
-        ("1ab>1xb 1xb~7xb 7xb>", LaterOutcome.MOVED),
-        ("1ab>1xb 1xb~1yb 1yb<1xb", LaterOutcome.LEFT),
-        ("1ab>1xb 1xb~ <1xb", LaterOutcome.LEFT),
-        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", LaterOutcome.REWRITTEN),
-        ("1ab> <1ab 1ab<", LaterOutcome.LEFT),
+        ("1ab>1xb 1xb~1xc ~2xb 2xb~", LaterRowOutcome.LEFT),
+        ("1ab>1xb 1xb~1yb 1yb~1xb", LaterRowOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~ ~1xb", LaterRowOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~2xb ~1ab", LaterRowOutcome.MOVED),
+        ("1ab>2ab 2ab~1ab", LaterRowOutcome.REWRITTEN),
+        (">1ab 1ab~2ab 2ab~3ab", LaterRowOutcome.MOVED),
+        (">1ab 1ab~2ab 2ab~", LaterRowOutcome.REWRITTEN),
+        ("1ab> ~1ab 1ab~", LaterRowOutcome.REWRITTEN),
+        ("1ab> ~1zz 1zz~", LaterRowOutcome.LEFT),
+        ("1ab> >1xy 1xy~ ~1xy", LaterRowOutcome.REWRITTEN),
+        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", LaterRowOutcome.LEFT),
+        ("1ab>1xb ~1xc", LaterRowOutcome.REWRITTEN),
+        ("1ab>1xb 1xb~7xb 7xb>", LaterRowOutcome.MOVED),
+        ("1ab>1xb 1xb~1yb 1yb<1xb", LaterRowOutcome.LEFT),
+        ("1ab>1xb 1xb~ <1xb", LaterRowOutcome.LEFT),
+        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", LaterRowOutcome.REWRITTEN),
+        ("1ab> <1ab 1ab<", LaterRowOutcome.LEFT),
     ],
 )
 def test_undo_classifies_each_row_by_what_later_transactions_did_to_it(
-    steps: str, fate: LaterOutcome
+    steps: str, fate: LaterRowOutcome
 ) -> None:
-    assert [each.fate for each in KeyedRowTracker([0]).changes(history(steps))] == [fate]
+    assert [each.fate for each in KeyedRowTracker([0]).iter_net_changes(history(steps))] == [fate]
 
 
 def test_rows_inserted_later_are_counted_without_blocking_the_undo() -> None:
     steps = "1ab>1xb 2ab>2xb 3ab>3xb 1xb~1xc 3xb<3xc 1xc>1yc ~4ab ~5ab ~6ab <7ab 4ab~8ab 5ab~ >9ab"
     new = InsertedRowTracker([0], [0], limit=1)
-    changes = KeyedRowTracker([0]).changes(new.watch(history(steps)))
-    assert [each.left[0] for each in changes if each.is_written] == ["1"]
+    changes = KeyedRowTracker([0]).iter_net_changes(new.track_inserts(history(steps)))
+    assert [each.after_image[0] for each in changes if each.has_other_columns_updated] == ["1"]
     assert (new.count, new.first) == (2, [["6"]])
 
 
 def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> None:
     changes = net_changes_without_key(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [
-        LaterOutcome.REWRITTEN,
-        LaterOutcome.REWRITTEN,
-        LaterOutcome.LEFT,
+        LaterRowOutcome.REWRITTEN,
+        LaterRowOutcome.REWRITTEN,
+        LaterRowOutcome.LEFT,
     ]
 
 
 def test_undo_tracks_a_new_row_that_reuses_a_deleted_rows_key_as_a_separate_row() -> None:
-    first, second = KeyedRowTracker([0]).changes(history(">4a 4a~ ~4z 4z>"))
-    assert first.is_broken
-    assert second == Change(["4", "z"], [])
+    first, second = KeyedRowTracker([0]).iter_net_changes(history(">4a 4a~ ~4z 4z>"))
+    assert first.has_interleaved_change
+    assert second == NetRowChange(["4", "z"], [])
 
 
 def test_report_lists_later_inserted_rows_on_one_line_per_table() -> None:

@@ -10,8 +10,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import invoke
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes import selection
-from kingbus.procedures.mistakes.selection import Selection, select
-from kingbus.procedures.mistakes.summary import Summary
+from kingbus.procedures.mistakes.selection import TransactionSelection, find_selected_transactions
+from kingbus.procedures.mistakes.summary import SelectionSummary
 from tests.support.admin.api_client import SOURCE
 from tests.support.admin.running_api import RunningApi
 from tests.support.changes import START, begin, change, query
@@ -44,7 +44,9 @@ def hold(api: RunningApi, *, before: str = "", restarts: bool = False, size: int
 
 def selected(api: RunningApi, named: GtidSet | None = None, **given: str) -> list[int]:
     with AdminClient(api.url) as client:
-        found = select(client, "", Selection(gtids=named, conditions=given), Summary())
+        found = find_selected_transactions(
+            client, "", TransactionSelection(gtids=named, conditions=given), SelectionSummary()
+        )
     return [int(each["gtid"].rpartition(":")[2]) for each in found]
 
 
@@ -95,7 +97,9 @@ def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines:
             return {"message": "success", "is_cut": False, "warning": None}
 
     with Earlier("http://node") as client, pytest.raises(KingbusError, match="too old"):
-        select(client, "", Selection(conditions={"connection": "7"}), Summary())
+        find_selected_transactions(
+            client, "", TransactionSelection(conditions={"connection": "7"}), SelectionSummary()
+        )
 
 
 @pytest.mark.parametrize(

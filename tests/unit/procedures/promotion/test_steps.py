@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.promotion.scene import (
-    PromotionSnapshot,
+    PromotionObservations,
     StepKind,
-    is_wiped,
+    has_old_source_lost_its_data,
     list_channels_to_other_primaries,
 )
-from kingbus.procedures.promotion.steps import next_step
+from kingbus.procedures.promotion.steps import next_promotion_step
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.observations import (
     OldSourceState,
@@ -28,14 +28,17 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
-from kingbus.servers.privileges import UNRESTRICTED, Grants
+from kingbus.servers.facts import DatabaseServerFacts
+from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.servers.semi_sync import SemiSync
-from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.fitness import PromotionAssessment
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
-MYSQL, MARIADB = Dialect.of("mysql", "8.4.2"), Dialect.of("mariadb", "10.11.18-MariaDB")
+MYSQL, MARIADB = (
+    Dialect.from_flavor_and_version("mysql", "8.4.2"),
+    Dialect.from_flavor_and_version("mariadb", "10.11.18-MariaDB"),
+)
 READ_ONLY = frozenset(("read_only", "super_read_only"))
 ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_waiting=True)
 OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
@@ -51,14 +54,14 @@ running = partial(ReplicaStatus, receives="Yes", applies=True)
 RELAYED = running(address="relay:3390", received=upto(9))
 DIRECT = running(name="direct", address="vip:3306", source_uuid=A, received=upto(9))
 ELSEWHERE = running(name="other", address="other:3306", received=GtidSet())
-OLD = Facts(
+OLD = DatabaseServerFacts(
     address="old:3306",
     dialect=MYSQL,
     uuid=A,
     server_id=1,
     executed=upto(9),
     semi_sync=ON,
-    grants=UNRESTRICTED,
+    grants=ALL_PRIVILEGES_GRANTS,
 )
 NEW = replace(OLD, address="new:3306", uuid="b", guards=READ_ONLY, semi_sync=OFF, links=(RELAYED,))
 RELAY = RelayState(
@@ -66,7 +69,7 @@ RELAY = RelayState(
     executed=upto(9),
     asks_for_semi_sync=True,
     is_semi_sync_active=True,
-    former="old:3306",
+    old_source_address="old:3306",
     former_uuid=A,
     former_semi_sync=ON.settings,
     own=frozenset({"relay:3390"}),
@@ -74,28 +77,30 @@ RELAY = RelayState(
 )
 CHANGED = replace(RELAY, is_changed=True)
 LOST = OldSourceState(reach=Reachability.LOST)
-LAGS = Judgement(verdict="behind", missing=5, seconds_behind=60)
+LAGS = PromotionAssessment(verdict="behind", missing=5, seconds_behind=60)
 
 
 def old(**changes: Any) -> OldSourceState:
     return OldSourceState(reach=Reachability.ANSWERS, state=replace(OLD, **changes))
 
 
-def new(*links: ReplicaStatus, **changes: Any) -> Facts:
+def new(*links: ReplicaStatus, **changes: Any) -> DatabaseServerFacts:
     return replace(NEW, links=links, **changes)
 
 
-def scene(**changes: Any) -> PromotionSnapshot:
+def scene(**changes: Any) -> PromotionObservations:
     return replace(
-        PromotionSnapshot(relay=RELAY, verdict=Judgement(verdict="ready"), old=LOST, new=NEW),
+        PromotionObservations(
+            relay=RELAY, verdict=PromotionAssessment(verdict="ready"), old=LOST, new=NEW
+        ),
         **changes,
     )
 
 
-UNASKED = Judgement(verdict="unreachable")
+UNASKED = PromotionAssessment(verdict="unreachable")
 READY = new(RELAYED, semi_sync=ON)
 STOPPED = {"receives": "No", "applies": False}
-LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locked=True)
+LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), holds_global_read_lock=True)
 
 
 @pytest.mark.parametrize(
@@ -105,7 +110,7 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (StepKind.FENCE, scene(old=old())),
         (StepKind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
         (StepKind.FENCE, scene(old=old(), relay=CHANGED)),
-        (StepKind.FENCE, scene(old=replace(LOCKED, is_locked=False))),
+        (StepKind.FENCE, scene(old=replace(LOCKED, holds_global_read_lock=False))),
         (StepKind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
         # Writes go on while the candidate is far behind, unless it does not gain on them.
         (StepKind.WAIT, scene(old=old(), verdict=LAGS)),
@@ -113,12 +118,15 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (StepKind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
         (
             StepKind.SEMI_SYNC,
-            scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_loss=True),
+            scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_data_loss=True),
         ),
         (StepKind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
         (StepKind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
-        (StepKind.ATTACH, scene(verdict=LAGS, is_starved=True)),
-        (StepKind.WAIT, scene(verdict=LAGS, is_starved=True, new=new(RELAYED, executed=upto(4)))),
+        (StepKind.ATTACH, scene(verdict=LAGS, is_candidate_stalled=True)),
+        (
+            StepKind.WAIT,
+            scene(verdict=LAGS, is_candidate_stalled=True, new=new(RELAYED, executed=upto(4))),
+        ),
         (StepKind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
         (StepKind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
         (StepKind.CUT, scene(new=new(DIRECT))),
@@ -159,14 +167,14 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (StepKind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
     ],
 )
-def test_the_next_step(kind: StepKind, given_: PromotionSnapshot) -> None:
-    assert next_step(given_).kind is kind
+def test_the_next_step(kind: StepKind, given_: PromotionObservations) -> None:
+    assert next_promotion_step(given_).kind is kind
 
 
 @pytest.mark.parametrize(
     ("text", "given_"),
     [
-        ("errant", scene(verdict=Judgement(verdict="unfit", reason="errant"), old=old())),
+        ("errant", scene(verdict=PromotionAssessment(verdict="unfit", reason="errant"), old=old())),
         ("is alive", scene(old=OldSourceState(reach=Reachability.HIDDEN))),
         ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
         (
@@ -179,7 +187,7 @@ def test_the_next_step(kind: StepKind, given_: PromotionSnapshot) -> None:
                     executed=GtidSet.parse("0-1-5"),
                 ),
                 verdict=LAGS,
-                is_starved=True,
+                is_candidate_stalled=True,
             ),
         ),
         ("backup", scene(old=old(), new=new(RELAYED, backup_lock="LOCK INSTANCE FOR BACKUP"))),
@@ -200,9 +208,9 @@ def test_the_next_step(kind: StepKind, given_: PromotionSnapshot) -> None:
         ),
     ],
 )
-def test_refusals(text: str, given_: PromotionSnapshot) -> None:
+def test_refusals(text: str, given_: PromotionObservations) -> None:
     with pytest.raises(PromotionError, match=text):
-        next_step(given_)
+        next_promotion_step(given_)
 
 
 _SETS = st.sampled_from([upto(9), upto(10)])
@@ -225,7 +233,7 @@ _LINKS = st.builds(
             status=st.sampled_from(["running", "connecting"]),
             is_semi_sync_active=st.booleans(),
         ),
-        verdict=st.sampled_from([Judgement(verdict="ready"), LAGS]),
+        verdict=st.sampled_from([PromotionAssessment(verdict="ready"), LAGS]),
         old=st.just(LOST) | st.builds(old, guards=_GUARDS, executed=_SETS),
         new=st.builds(
             replace,
@@ -237,9 +245,9 @@ _LINKS = st.builds(
         done=st.sampled_from([frozenset(), SWITCHED]),
     )
 )
-def test_nothing_is_given_up_too_early(now: PromotionSnapshot) -> None:
+def test_nothing_is_given_up_too_early(now: PromotionObservations) -> None:
     try:
-        step = next_step(now)
+        step = next_promotion_step(now)
     except PromotionError:
         return  # a refusal gives nothing up
     ours = [link for link in now.new.links if link.name != ELSEWHERE.name]
@@ -282,7 +290,7 @@ def test_old_source_address_is_identified_before_and_after_the_source_change(
     status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7}
     status |= {"mysql_addr": "old:1", "mysql_addrs": ["old:1", "new:1"]}
     found = relay_state(status | more, [], to="new:1")
-    assert (found.is_changed, found.former) == (is_changed, "old:1")
+    assert (found.is_changed, found.old_source_address) == (is_changed, "old:1")
 
 
 @pytest.mark.parametrize(
@@ -300,16 +308,20 @@ def test_promotion_does_not_take_semi_sync_settings_from_an_earlier_demoted_sour
 
 
 FOLLOWING = running(address="up:3306", received=upto(9))
-ALONE = replace(CHANGED, former="", former_uuid="", upstream=frozenset())
+ALONE = replace(CHANGED, old_source_address="", former_uuid="", upstream=frozenset())
 """The relay has always pulled from the candidate."""
 
 
 def following(
     link: ReplicaStatus = FOLLOWING, relay: RelayState = ALONE, **changes: Any
-) -> PromotionSnapshot:
+) -> PromotionObservations:
     """The candidate replicates from a server that the relay does not pull from."""
     upstream = replace(old(address=link.address, **changes), address=link.address)
-    former = old(guards=READ_ONLY) if relay.former else OldSourceState(reach=Reachability.GONE)
+    former = (
+        old(guards=READ_ONLY)
+        if relay.old_source_address
+        else OldSourceState(reach=Reachability.GONE)
+    )
     return scene(
         relay=relay, old=former, new=new(link, semi_sync=ON), upstreams=(upstream,), done=SWITCHED
     )
@@ -352,7 +364,7 @@ def test_promotion_first_fences_and_drains_the_server_the_candidate_replicates_f
     relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
-    step = next_step(now)
+    step = next_promotion_step(now)
     assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is StepKind.FENCE else None)
 
 
@@ -384,15 +396,15 @@ def test_each_statement_attaching_a_replica_has_a_rollback_statement() -> None:
     ],
 )
 def test_no_second_writer_and_no_commit_is_left_behind(
-    given_: PromotionSnapshot, words: str
+    given_: PromotionObservations, words: str
 ) -> None:
     with pytest.raises(PromotionError, match=words):
-        next_step(given_)
-    assert next_step(replace(given_, accepts_loss=True))
+        next_promotion_step(given_)
+    assert next_promotion_step(replace(given_, accepts_data_loss=True))
 
 
 DO_DB = {"binlog_do_db": "shop"}
-CLOSE = Judgement(verdict="behind", missing=1000, seconds_behind=1)
+CLOSE = PromotionAssessment(verdict="behind", missing=1000, seconds_behind=1)
 
 
 @pytest.mark.parametrize(
@@ -407,22 +419,26 @@ CLOSE = Judgement(verdict="behind", missing=1000, seconds_behind=1)
     ],
 )
 def test_ineligible_candidate_is_refused_before_the_old_source_is_fenced(
-    candidate: Facts, words: str
+    candidate: DatabaseServerFacts, words: str
 ) -> None:
     """No option overrides that. Past the point of no return it would leave no writable server."""
     for former in (old(binlog_filters={}), LOST):
         for accepts_loss in (False, True):
             with pytest.raises(PromotionError, match=words):
-                next_step(scene(old=former, new=candidate, accepts_loss=accepts_loss))
+                next_promotion_step(
+                    scene(old=former, new=candidate, accepts_data_loss=accepts_loss)
+                )
     record = PromotionRecord(id=1, state="switched", replaces="old:3306", candidate="new:3306")
-    assert next_step(scene(relay=replace(CHANGED, promotion=record), new=candidate))
+    assert next_promotion_step(scene(relay=replace(CHANGED, promotion=record), new=candidate))
 
 
 def test_harmless_replication_filters_do_not_block_promotion() -> None:
     other_data = replace(ELSEWHERE, filters=("Replicate_Do_DB=x",), delay=3600)
-    assert next_step(scene(old=old(), new=new(RELAYED, other_data))).kind is StepKind.FENCE
+    assert (
+        next_promotion_step(scene(old=old(), new=new(RELAYED, other_data))).kind is StepKind.FENCE
+    )
     alike = scene(old=old(binlog_filters=DO_DB), new=new(RELAYED, binlog_filters=DO_DB))
-    assert next_step(alike).kind is StepKind.FENCE
+    assert next_promotion_step(alike).kind is StepKind.FENCE
 
 
 @pytest.mark.parametrize("reach", [Reachability.LOST, Reachability.GONE])
@@ -433,36 +449,43 @@ def test_promotion_needs_accept_loss_if_the_source_died_while_semi_sync_was_off(
         relay=replace(RELAY, known_loss="semi-sync was off"), old=OldSourceState(reach=reach)
     )
     with pytest.raises(PromotionError, match="semi-sync was off") as refusal:
-        next_step(now)
+        next_promotion_step(now)
     assert "--accept-loss" in refusal.value.hint
-    assert next_step(replace(now, accepts_loss=True)).kind is StepKind.SEMI_SYNC
-    assert next_step(replace(now, old=old())).kind is StepKind.FENCE, "it is drained instead"
+    assert next_promotion_step(replace(now, accepts_data_loss=True)).kind is StepKind.SEMI_SYNC
+    assert next_promotion_step(replace(now, old=old())).kind is StepKind.FENCE, (
+        "it is drained instead"
+    )
 
 
 def test_guard_aborts_promotion_if_the_old_source_returns_even_as_read_only() -> None:
     with pytest.raises(PromotionError, match="the relay reaches"):
-        next_step(scene(old=old(), by_guard=True))
+        next_promotion_step(scene(old=old(), by_guard=True))
     restarted = scene(old=old(guards=frozenset({"read_only"})), by_guard=True)
     with pytest.raises(PromotionError, match="again"):
-        next_step(restarted)
+        next_promotion_step(restarted)
 
 
 def test_promotion_continues_if_the_old_source_comes_back_with_its_data_wiped() -> None:
     now = scene(relay=replace(RELAY, status="error", is_rolled_back=True), is_cut_off=True)
     reused = partial(old, executed=upto(12), semi_sync=OFF)
-    assert next_step(replace(now, old=reused())).kind is StepKind.FENCE
-    assert next_step(replace(now, old=reused(guards=READ_ONLY))).kind is StepKind.SEMI_SYNC
-    assert next_step(
+    assert next_promotion_step(replace(now, old=reused())).kind is StepKind.FENCE
+    assert (
+        next_promotion_step(replace(now, old=reused(guards=READ_ONLY))).kind is StepKind.SEMI_SYNC
+    )
+    assert next_promotion_step(
         replace(now, old=OldSourceState(reach=Reachability.HIDDEN, lacks_account=True))
     )
     with pytest.raises(PromotionError, match="is alive"):
-        next_step(replace(now, old=OldSourceState(reach=Reachability.HIDDEN)))
-    assert is_wiped(RELAY, replace(OLD, executed=upto(4), purged=upto(4)))
-    assert not is_wiped(RELAY, replace(OLD, executed=upto(4)))
+        next_promotion_step(replace(now, old=OldSourceState(reach=Reachability.HIDDEN)))
+    assert has_old_source_lost_its_data(RELAY, replace(OLD, executed=upto(4), purged=upto(4)))
+    assert not has_old_source_lost_its_data(RELAY, replace(OLD, executed=upto(4)))
 
 
 def test_source_with_too_many_connections_is_not_considered_dead() -> None:
-    assert next_step(scene(old=OldSourceState(reach=Reachability.FULL))).kind is StepKind.WAIT
+    assert (
+        next_promotion_step(scene(old=OldSourceState(reach=Reachability.FULL))).kind
+        is StepKind.WAIT
+    )
 
 
 @pytest.mark.parametrize(
@@ -482,7 +505,7 @@ def test_promotion_fences_the_old_source_only_if_the_candidate_can_catch_up_in_t
     """At the relay's source, and at a server that only the candidate replicates from."""
     for now in (scene(old=old(), verdict=CLOSE), following(executed=upto(1009))):
         timed = replace(now, apply_rate=rate, seconds_left=seconds_left, is_late=is_late)
-        assert next_step(timed).kind is kind
+        assert next_promotion_step(timed).kind is kind
 
 
 @pytest.mark.parametrize(
@@ -502,25 +525,28 @@ def test_promotion_abandons_transactions_on_the_old_source_only_if_never_acknowl
     """It is made read-only all the same."""
     now = scene(relay=replace(RELAY, status=status), is_cut_off=is_cut_off)
     ahead = partial(old, executed=upto(12), semi_sync=semi_sync)
-    assert next_step(replace(now, old=ahead())).kind is StepKind.FENCE
-    assert next_step(replace(now, old=ahead(guards=READ_ONLY))).kind is kind
-    restarted = replace(now, old=ahead(guards=READ_ONLY), was_unprotected=True)
-    assert next_step(restarted).kind is StepKind.WAIT
+    assert next_promotion_step(replace(now, old=ahead())).kind is StepKind.FENCE
+    assert next_promotion_step(replace(now, old=ahead(guards=READ_ONLY))).kind is kind
+    restarted = replace(now, old=ahead(guards=READ_ONLY), may_have_lacked_semi_sync=True)
+    assert next_promotion_step(restarted).kind is StepKind.WAIT
 
 
 def test_a_suspect_source_that_restarts_during_the_promotion_is_not_fenced_again() -> None:
     """A call-off would take its read-only for the fence, and would make the source writable."""
     restarted = old(guards=frozenset({"read_only"}))
 
-    def after_note_of(source: OldSourceState, *, is_suspect: bool) -> PromotionSnapshot:
+    def after_note_of(source: OldSourceState, *, is_suspect: bool) -> PromotionObservations:
         record = PromotionRecord(id=1, state="begun", replaces="old:3306", candidate="new:3306")
         relay = replace(
-            RELAY, promotion=replace(record, fenced=(SettingsBeforeFence.of(source.state),))
+            RELAY,
+            promotion=replace(
+                record, fenced=(SettingsBeforeFence.from_server_facts(source.state),)
+            ),
         )
         found = replace(restarted, address="old:3306")
-        return scene(relay=relay, old=found, is_old_suspect=is_suspect)
+        return scene(relay=relay, old=found, may_old_source_lack_rows=is_suspect)
 
     with pytest.raises(PromotionError, match="has restarted during the promotion"):
-        next_step(after_note_of(old(), is_suspect=True))
-    assert next_step(after_note_of(old(), is_suspect=False)).kind is StepKind.FENCE
-    assert next_step(after_note_of(restarted, is_suspect=True)).kind is StepKind.FENCE
+        next_promotion_step(after_note_of(old(), is_suspect=True))
+    assert next_promotion_step(after_note_of(old(), is_suspect=False)).kind is StepKind.FENCE
+    assert next_promotion_step(after_note_of(restarted, is_suspect=True)).kind is StepKind.FENCE

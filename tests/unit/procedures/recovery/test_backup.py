@@ -13,8 +13,8 @@ import zstandard
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.recovery import backup as plan_backup
 from kingbus.procedures.recovery.backup import (
+    BackupContents,
     BackupError,
-    BackupState,
     parse_backup_text,
     read_backup,
 )
@@ -147,8 +147,8 @@ SHELL = json.dumps(
 )
 
 
-def gtids(text: str, file: str = "", position: int = 0) -> BackupState:
-    return BackupState(gtids=GtidSet.parse(text), file=file, position=position)
+def gtids(text: str, file: str = "", position: int = 0) -> BackupContents:
+    return BackupContents(gtids=GtidSet.parse(text), binlog_file=file, position=position)
 
 
 PLACE = ("mysql-bin.000003", 157)
@@ -174,7 +174,7 @@ PLACE = ("mysql-bin.000003", 157)
         (f"'{A}:1-77,\\n{B}:1-5:7'\n", gtids(TWO)),
     ],
 )
-def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupState) -> None:
+def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupContents) -> None:
     assert parse_backup_text(text) == said
 
 
@@ -190,7 +190,7 @@ def test_the_gtid_set_is_read_from_a_backup(text: str, said: BackupState) -> Non
     ],
 )
 def test_the_binlog_position_is_read_from_a_backup_without_gtids(text: str) -> None:
-    assert parse_backup_text(text) == BackupState(file="mysql-bin.000003", position=157)
+    assert parse_backup_text(text) == BackupContents(binlog_file="mysql-bin.000003", position=157)
 
 
 @pytest.mark.parametrize(
@@ -203,8 +203,8 @@ def test_backup_parser_returns_none_for_text_without_gtids_or_a_binlog_position(
 def test_gtid_set_written_at_the_end_of_a_mysqldump_is_not_trusted() -> None:
     """The source wrote while they were read; the position is that of the rows."""
     said = parse_backup_text(MYSQLDUMP_5_7)
-    assert said == BackupState(
-        file="mysql-bin.000003", position=157, claimed=GtidSet.parse(f"{A}:1-79")
+    assert said == BackupContents(
+        binlog_file="mysql-bin.000003", position=157, claimed_gtids=GtidSet.parse(f"{A}:1-79")
     )
     without_position = MYSQLDUMP_5_7.replace("CHANGE MASTER", "")
     with pytest.raises(BackupError, match="may name transactions that the dump lacks") as refused:
@@ -230,7 +230,7 @@ def test_a_gtid_set_dumped_without_a_lock_causes_a_warning(
     said = parse_backup_text(MYSQLDUMP.replace("9.4.0", version).replace("CHANGE", position))
     assert said is not None
     assert said.gtids == GtidSet.parse(TWO)
-    assert (said.doubt == "") is is_sure
+    assert (said.warning == "") is is_sure
 
 
 PACKERS: list[Callable[[bytes], bytes]] = [
@@ -400,7 +400,7 @@ INSERT INTO `lines` VALUES
     text = f"SET @@GLOBAL.GTID_PURGED='{A}:1';\n/*!40101 SET NAMES utf8 */;\n{rows}"
     (tmp_path / "dump").write_text(text)
     found = read_backup(tmp_path / "dump", counts=True)
-    assert found.programs == {"triggers": 1}
+    assert found.stored_program_counts == {"triggers": 1}
     assert found.tables == {
         Table("shop", "it's"): 4,
         Table("crm", "empty"): 0,
@@ -422,7 +422,7 @@ def test_a_dump_of_only_some_rows_causes_a_warning(
 ) -> None:
     table = f"USE `s`;\n-- Table structure for table `t`\nCREATE TABLE `t` (\n) ENGINE={engine};\n"
     (tmp_path / "dump").write_text(MYSQLDUMP.replace("-- Dump c", f"{table}{after}-- Dump c"))
-    assert bool(read_backup(tmp_path / "dump", counts=True).doubt) is is_doubted
+    assert bool(read_backup(tmp_path / "dump", counts=True).warning) is is_doubted
 
 
 @pytest.mark.parametrize("key", ["", ",\n  PRIMARY KEY (`id`)"])
@@ -434,4 +434,4 @@ def test_a_table_without_a_primary_key_in_an_unlocked_dump_causes_a_warning(
         f"SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '{A}:1-79';\n"
         f"USE `shop`;\nCREATE TABLE `t` (\n  `id` int{key}\n) ENGINE=InnoDB;\n-- Dump completed\n"
     )
-    assert ("shop.t has no primary key" in read_backup(dump, counts=True).doubt) == (not key)
+    assert ("shop.t has no primary key" in read_backup(dump, counts=True).warning) == (not key)

@@ -11,8 +11,8 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.recover.options import left_out_by
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks, evidence, steps
-from kingbus.procedures.recovery.nodes import Nodes
-from kingbus.procedures.recovery.steps import ReplicationStage, Step
+from kingbus.procedures.recovery.nodes import RelayNodeSelector
+from kingbus.procedures.recovery.steps import NextRecoveryStep, ReplicationStage
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
@@ -20,7 +20,7 @@ from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE
 
 NODE = Address(host="10.0.0.1", port=3390)
 OTHER = Address(host="10.0.0.2", port=3390)
-MARIADB_10 = Dialect.of("mariadb", "10.11.6-MariaDB")
+MARIADB_10 = Dialect.from_flavor_and_version("mariadb", "10.11.6-MariaDB")
 RESTORED_MARIADB = TargetStatus(
     flavor="mariadb", version="11.8.3-MariaDB", server_id=7, executed=GtidSet.parse("0-1-6")
 )
@@ -94,7 +94,7 @@ def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
 def test_mariadb_recovery_target_without_binlogs_is_refused_unless_a_backup_is_specified() -> None:
     """A source that once was a replica still has the position from before its promotion."""
     checks.check(RESTORED_MARIADB, names_backup=False)
-    facts = replace(RESTORED_MARIADB, tables=3, purged=GtidSet.parse("0-1-6"))
+    facts = replace(RESTORED_MARIADB, user_table_count=3, purged=GtidSet.parse("0-1-6"))
     checks.check(facts, names_backup=True)
     with pytest.raises(TargetError, match="may contain more than its gtid_slave_pos"):
         checks.check(facts, names_backup=False)
@@ -191,13 +191,13 @@ def test_backup_position_from_a_different_binlog_history_is_refused() -> None:
 
 def test_backup_with_an_empty_gtid_set_is_accepted_only_for_a_server_without_tables() -> None:
     """An unset variable in a script must not have everything applied again."""
-    empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), tables=0)
+    empty = replace(RESTORED, executed=GtidSet.parse(f"{OWN}:1-3"), user_table_count=0)
     assert checks.backup_gtid_statements(empty, GtidSet()) == [
         "RESET BINARY LOGS AND GTIDS",
         "SET GLOBAL gtid_purged=''",
     ]
     with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
-        checks.backup_gtid_statements(replace(empty, tables=3), GtidSet())
+        checks.backup_gtid_statements(replace(empty, user_table_count=3), GtidSet())
     with pytest.raises(TargetError, match="has 3 tables, but the given backup contains"):
         checks.check_matches_backup(RESTORED, GtidSet(), end=had("1-9"), claimed=None)
     checks.check_matches_backup(
@@ -267,11 +267,11 @@ def test_transactions_to_skip_can_be_given_as_a_gtid_set() -> None:
 def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
     """Also by a command that is repeated with a --without that the first one did not have."""
     gtid = f"{SOURCE}:8"
-    assert checks.is_left_out({})
-    assert checks.is_left_out({gtid: False})
-    assert not checks.is_left_out({gtid: None})
+    assert checks.were_certainly_skipped({})
+    assert checks.were_certainly_skipped({gtid: False})
+    assert not checks.were_certainly_skipped({gtid: None})
     with pytest.raises(TargetError, match=f"has applied {gtid} already"):
-        checks.is_left_out({gtid: True, f"{SOURCE}:9": None})
+        checks.were_certainly_skipped({gtid: True, f"{SOURCE}:9": None})
     checks.check_unwanted_not_in_backup(had("1-9"), had("8"), had("1-9"))
     with pytest.raises(TargetError, match=f"already contains {gtid}"):
         checks.check_unwanted_not_in_backup(had("1-8"), had("8"), had("1-9"))
@@ -293,8 +293,8 @@ STAGE = ReplicationStage(
     end=GtidSet.parse(f"{SOURCE}:1-9"),
     file="binlog.000002",
     position=700,
-    left_out=GtidSet.parse(f"{SOURCE}:8"),
-    passed=GtidSet(),
+    gtids_to_skip=GtidSet.parse(f"{SOURCE}:8"),
+    gtids_to_skip_at_end=GtidSet(),
 )
 RUNNING = ReplicaStatus(
     address=str(NODE),
@@ -312,19 +312,23 @@ def had(numbers: str) -> GtidSet:
 @pytest.mark.parametrize(
     ("replication", "executed", "step"),
     [
-        (None, "1-6", Step.ATTACH),
-        (replace(RUNNING, user="recovery-0"), "1-6:8", Step.ATTACH),  # an interrupted one's
-        (RUNNING, "1-6", Step.ATTACH),  # it must not receive what is left out
-        (replace(RUNNING, receives="No"), "1-6:8", Step.START),
-        (replace(RUNNING, applies=False), "1-6:8", Step.START),
-        (replace(RUNNING, receives="Connecting"), "1-6:8", Step.WAIT),
-        (RUNNING, "1-8", Step.WAIT),
-        (RUNNING, "1-9", Step.REACHED),
-        (None, "1-9", Step.REACHED),
+        (None, "1-6", NextRecoveryStep.ATTACH),
+        (
+            replace(RUNNING, user="recovery-0"),
+            "1-6:8",
+            NextRecoveryStep.ATTACH,
+        ),  # an interrupted one's
+        (RUNNING, "1-6", NextRecoveryStep.ATTACH),  # it must not receive what is left out
+        (replace(RUNNING, receives="No"), "1-6:8", NextRecoveryStep.START),
+        (replace(RUNNING, applies=False), "1-6:8", NextRecoveryStep.START),
+        (replace(RUNNING, receives="Connecting"), "1-6:8", NextRecoveryStep.WAIT),
+        (RUNNING, "1-8", NextRecoveryStep.WAIT),
+        (RUNNING, "1-9", NextRecoveryStep.REACHED),
+        (None, "1-9", NextRecoveryStep.REACHED),
     ],
 )
 def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
-    replication: ReplicaStatus | None, executed: str, step: Step
+    replication: ReplicaStatus | None, executed: str, step: NextRecoveryStep
 ) -> None:
     assert steps.next_step(STAGE, replication, had(executed)) is step
 
@@ -365,7 +369,7 @@ def test_a_server_that_cannot_continue_replicating_raises_an_error_with_the_reas
 
 def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> None:
     """A server that restarts in between replicates by itself, so it has no password yet."""
-    dialect = Dialect.of("mysql", "8.4.6")
+    dialect = Dialect.from_flavor_and_version("mysql", "8.4.6")
     workers = {"replica_parallel_workers": 4}
     said = steps.attach_statements(
         dialect, STAGE, NODE, executed=had("1-6"), is_set_up=True, settings=workers
@@ -394,9 +398,12 @@ def test_skipped_gtids_are_committed_empty_before_replication_can_start() -> Non
 
 
 def test_mariadb_recovery_skips_transactions_by_advancing_gtid_slave_pos() -> None:
-    dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
+    dialect = Dialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
     stage = replace(
-        STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
+        STAGE,
+        end=GtidSet.parse("0-1-7"),
+        gtids_to_skip=GtidSet(),
+        gtids_to_skip_at_end=GtidSet.parse("0-1-8..8"),
     )
     said = steps.attach_statements(
         dialect,
@@ -418,16 +425,16 @@ def test_mariadb_recovery_skips_transactions_by_advancing_gtid_slave_pos() -> No
         "STOP SLAVE",
         "SET GLOBAL gtid_slave_pos='0-1-8'",
     ]
-    assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is Step.REACHED
+    assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is NextRecoveryStep.REACHED
 
 
 def test_target_servers_original_settings_are_restored_after_recovery() -> None:
     """Meanwhile it applies in parallel, and soon leaves a node that hangs."""
-    dialect = Dialect.of("mysql", "8.4.6")
+    dialect = Dialect.from_flavor_and_version("mysql", "8.4.6")
     own = {"replica_parallel_workers": 1, "replica_net_timeout": 3600}
-    changed = steps.changed_settings(dialect, own)
+    changed = steps.compute_recovery_settings(dialect, own)
     assert changed == {"replica_parallel_workers": 16, "replica_net_timeout": 20}
-    assert steps.changed_settings(dialect, changed) == {}
+    assert steps.compute_recovery_settings(dialect, changed) == {}
     assert steps.detach_statements(dialect, own) == [
         "STOP REPLICA",
         "RESET REPLICA ALL",
@@ -442,7 +449,10 @@ def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None
     assert not steps.node_requires_tls(STAGE, RUNNING)
     stage = replace(STAGE, tls=True)
     assert not steps.node_requires_tls(stage, refused)
-    for dialect, word in ((Dialect.of("mysql", "8.4.6"), "SOURCE"), (MARIADB_10, "MASTER")):
+    for dialect, word in (
+        (Dialect.from_flavor_and_version("mysql", "8.4.6"), "SOURCE"),
+        (MARIADB_10, "MASTER"),
+    ):
         said = steps.attach_statements(
             dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
         )
@@ -451,17 +461,17 @@ def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None
 
 def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
     """Also if that accepts connections and says nothing, as one that hangs."""
-    nodes = Nodes([NODE, OTHER], now=0)
+    nodes = RelayNodeSelector([NODE, OTHER], now=0)
     connecting = replace(RUNNING, receives="Connecting")
     assert nodes.switch_if_unreachable(connecting, now=14) == ""
     assert nodes.switch_if_unreachable(RUNNING, now=20) == ""
     assert nodes.switch_if_unreachable(connecting, now=34) == ""
     assert nodes.switch_if_unreachable(connecting, now=35) == "10.0.0.1:3390 does not answer"
-    assert nodes.present == OTHER
+    assert nodes.current_address == OTHER
     refused = replace(connecting, receive_error=ThreadError(2003, "Connection refused"))
     assert nodes.switch_if_unreachable(refused, now=49) == ""
     assert nodes.switch_if_unreachable(refused, now=50) == "Connection refused (error 2003)"
-    assert nodes.present == NODE
+    assert nodes.current_address == NODE
 
 
 @pytest.mark.parametrize(
@@ -474,7 +484,7 @@ def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
 def test_a_server_that_cannot_connect_to_any_node_raises_an_error_with_the_reason(
     error: ThreadError, reached: bool, why: str
 ) -> None:
-    nodes = Nodes([NODE, OTHER], now=0)
+    nodes = RelayNodeSelector([NODE, OTHER], now=0)
     if reached:
         nodes.switch_if_unreachable(RUNNING, now=0)
     connecting = replace(RUNNING, receives="Connecting", receive_error=error)

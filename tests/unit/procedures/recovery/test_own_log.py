@@ -7,7 +7,7 @@ import pytest
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.procedures.recovery.own_log import leave_tables_alone
+from kingbus.procedures.recovery.own_log import changed_no_application_data
 from kingbus.servers.client import Client
 from kingbus.statements.query_events import build_minimal_query_body
 
@@ -36,4 +36,4 @@ def test_statements_are_classified_by_whether_they_can_change_tables(
     server = create_autospec(Client, instance=True)
     events = [event(EventType.GTID), event(EventType.QUERY, build_minimal_query_body(text))]
     server.stream_binlog_events.return_value = events
-    assert leave_tables_alone(server, OWN, OWN) == is_harmless
+    assert changed_no_application_data(server, OWN, OWN) == is_harmless

@@ -8,11 +8,11 @@ import pytest
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.recovery.backup import BackupState
+from kingbus.procedures.recovery.backup import BackupContents
 from kingbus.procedures.recovery.planning import RecoveryOptions
-from kingbus.procedures.recovery.runner import Recovery
-from kingbus.procedures.recovery.steps import Step, next_step, skip_statements
-from kingbus.procedures.recovery.target import Target
+from kingbus.procedures.recovery.runner import PointInTimeRecovery
+from kingbus.procedures.recovery.steps import NextRecoveryStep, next_step, skip_statements
+from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import parse_single_gtid
 from kingbus.security.secrets import Secret
@@ -23,28 +23,28 @@ from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi
 from tests.support.cli.restored_servers import OWN, RESTORED
 
-BACKUP = BackupState(gtids=GtidSet.parse(f"{SOURCE}:1-4"))
+BACKUP = BackupContents(gtids=GtidSet.parse(f"{SOURCE}:1-4"))
 DUMP = replace(BACKUP, tables={Table("shop", "orders"): 100, Table("shop", "Users"): None})
 
 
-class Loaded(Target):
+class Loaded(RestoredServer):
     """A server into which a dump was loaded; it is never reached."""
 
     def __init__(self) -> None:
         super().__init__(Address(host="10.0.0.7", port=3306), user="root", password=Secret(""))
         self.asked: list[str] = []
-        self.executed = f"{OWN}:1-3"
+        self.read_executed_gtids = f"{OWN}:1-3"
         self.rows = {"shop.orders": 100, "shop.users": 5}
         self.has_only_new_passwords = True
 
-    def claim(self) -> None:
+    def acquire_recovery_lock(self) -> None:
         pass
 
-    def require(self, needs: PrivilegeNeeds) -> None:
+    def require_privileges(self, needs: PrivilegeNeeds) -> None:
         pass
 
     def status(self) -> TargetStatus:
-        return replace(RESTORED, executed=GtidSet.parse(self.executed))
+        return replace(RESTORED, executed=GtidSet.parse(self.read_executed_gtids))
 
     def tables(self) -> set[Table]:
         return {Table(*each.split(".")) for each in self.rows}
@@ -52,10 +52,10 @@ class Loaded(Target):
     def count_rows(self, table: Table) -> int:
         return self.rows[str(table)]
 
-    def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
+    def gtids_changed_no_user_data(self, gtids: GtidSet, executed: GtidSet) -> bool:
         return self.has_only_new_passwords or not gtids
 
-    def ask(self, statement: str) -> list[dict[str, Any]]:
+    def run_statement(self, statement: str) -> list[dict[str, Any]]:
         self.asked.append(statement)
         raise TargetError("no server")
 
@@ -70,12 +70,12 @@ def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
         api.pair.n2.channel.relay.state.servers.clear()
     server = Loaded()
     options = RecoveryOptions(
-        end={"after": f"{SOURCE}:7"},
-        left_out=GtidSet(),
+        recovery_target={"after": f"{SOURCE}:7"},
+        skipped_gtids=GtidSet(),
         backup=BACKUP,
     )
     with AdminClient(api.url) as client:
-        recovery = Recovery(client, server, options, report=print, shown=print)
+        recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
         why = "no server" if listens else "no member listens for replicas"
         with pytest.raises(TargetError, match=why):
             recovery.run()
@@ -88,13 +88,13 @@ def test_skipping_the_first_transaction_after_the_backup_needs_no_replication_us
 ) -> None:
     """There may be nothing before it in the log, so no log could end there."""
     server, passed = Loaded(), parse_single_gtid("0-1-5")
-    server.dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
-    options = RecoveryOptions(end={"after": "0-1-9"}, left_out=passed)
+    server.dialect = Dialect.from_flavor_and_version("mariadb", "11.8.3-MariaDB")
+    options = RecoveryOptions(recovery_target={"after": "0-1-9"}, skipped_gtids=passed)
     plan = {"end": "0-1-9", "stops": [{"gtid": "0-1-5", "before": "0-1-4"}]}
     with AdminClient(api.url) as client:
-        recovery = Recovery(client, server, options, report=print, shown=print)
-        first = next(recovery._stages(plan, GtidSet.parse("0-1-4")))
-    assert next_step(first, None, GtidSet.parse("0-1-4")) is Step.REACHED
+        recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
+        first = next(recovery._iter_replication_stages(plan, GtidSet.parse("0-1-4")))
+    assert next_step(first, None, GtidSet.parse("0-1-4")) is NextRecoveryStep.REACHED
     assert skip_statements(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
 
 
@@ -102,14 +102,14 @@ def test_a_server_whose_gtid_executed_exceeds_its_backup_is_not_modified(api: Ru
     """The log has what the server counts, and its backup lacks."""
     hold(api.pair.n2)
     server = Loaded()
-    server.executed = f"{SOURCE}:1-6"
+    server.read_executed_gtids = f"{SOURCE}:1-6"
     options = RecoveryOptions(
-        end={"after": f"{SOURCE}:7"},
-        left_out=GtidSet(),
+        recovery_target={"after": f"{SOURCE}:7"},
+        skipped_gtids=GtidSet(),
         backup=BACKUP,
     )
     with AdminClient(api.url) as client:
-        recovery = Recovery(client, server, options, report=print, shown=print)
+        recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
         with pytest.raises(TargetError, match=f"are not in its backup: {SOURCE}:5-6"):
             recovery.run()
     assert not server.asked
@@ -138,22 +138,22 @@ def test_targets_binlog_is_reset_only_with_evidence_that_no_data_is_lost(
     api: RunningApi,
     executed: str,
     rows: dict[str, int | None],
-    backup: BackupState,
+    backup: BackupContents,
     discarded: str | None,
     outcome: str,
 ) -> None:
     hold(api.pair.n2)
     server = Loaded()
-    server.executed, server.has_only_new_passwords = executed, False
+    server.read_executed_gtids, server.has_only_new_passwords = executed, False
     server.rows = {name: count for name, count in (server.rows | rows).items() if count}
     options = RecoveryOptions(
-        end={"after": f"{SOURCE}:7"},
-        left_out=GtidSet(),
+        recovery_target={"after": f"{SOURCE}:7"},
+        skipped_gtids=GtidSet(),
         backup=backup,
-        discarded=discarded and GtidSet.parse(discarded),
+        discardable_gtids=discarded and GtidSet.parse(discarded),
     )
     with AdminClient(api.url) as client:
-        recovery = Recovery(client, server, options, report=print, shown=print)
+        recovery = PointInTimeRecovery(client, server, options, report=print, shown=print)
         with pytest.raises(TargetError) as ended:
             recovery.run()
     assert server.asked == ([RESET] if outcome == RESET else [])

@@ -3,12 +3,12 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
+from kingbus.filtering.outbox import TableListMustChangeError, UnfilterableError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, selection
 from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.recovery.plan import parse_single_gtid
-from kingbus.replicas.dump.transaction_bounds import unfilterable
+from kingbus.replicas.dump.transaction_bounds import build_unfilterable_error
 from kingbus.servers.foreign_keys import parse_foreign_keys
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.statements.statement import Table, read_statement
@@ -36,7 +36,9 @@ def test_recovery_warns_about_table_names_that_may_be_a_renamed_selected_table(
     survey: dict, names: list[str], caution: str
 ) -> None:
     tables = [Table("a", name) for name in names]
-    found = renames.cautions(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
+    found = renames.list_table_name_warnings(
+        TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables
+    )
     assert [caution in each for each in found] == ([True] if caution else []), found
 
 
@@ -74,13 +76,16 @@ def test_recovery_finds_all_tables_required_through_foreign_keys_in_one_pass() -
     )
     tables, items = {Table("a", name) for tie in ties for name in tie[:2]}, "a.items"
     patterns = TablePatterns.parse(items)
-    more = selection.needed(patterns, keys, tables)
+    more = selection.list_related_table_patterns(patterns, keys, tables)
     assert more == ["a.bills", "a.orders", "a.towns", "a.users"]
-    selection.check_crossing_foreign_keys(TablePatterns.of([items, *more]), keys)
+    selection.check_crossing_foreign_keys(TablePatterns.from_patterns([items, *more]), keys)
     with pytest.raises(TargetError) as refused:
         selection.check_crossing_foreign_keys(patterns, keys, more)
     assert refused.value.hint.endswith(",".join([items, *more]))
-    assert selection.needed(patterns, keys, tables - {Table("a", "towns")}) == more[1::2]
+    assert (
+        selection.list_related_table_patterns(patterns, keys, tables - {Table("a", "towns")})
+        == more[1::2]
+    )
 
 
 def test_transaction_adding_a_cascading_foreign_key_cannot_be_skipped() -> None:
@@ -89,11 +94,11 @@ def test_transaction_adding_a_cascading_foreign_key_cannot_be_skipped() -> None:
         selection.check_all_filterable(survey, BACKUP, parse_single_gtid("0-1-5"))
 
 
-@pytest.mark.parametrize("kind", [UnfilterableError, WrongTablesError])
+@pytest.mark.parametrize("kind", [UnfilterableError, TableListMustChangeError])
 def test_a_dump_ended_by_an_unfilterable_transaction_is_reported_with_a_hint(
     kind: type[UnfilterableError],
 ) -> None:
-    error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
+    error = build_unfilterable_error(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
     with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
         selection.check_replication_errors(
             ReplicaStatus(receive_error=ThreadError(1236, error.message)), is_filtered=True
@@ -113,8 +118,8 @@ def test_the_type_and_name_of_a_stored_program_are_read_from_its_ddl(
     text: str, named: str | None
 ) -> None:
     found = read_statement(text, "a")
-    name = found.subject
-    assert (name and f"{found.object.lower()} {name.db}.{name.table}") == named
+    name = found.defined_object_name
+    assert (name and f"{found.object_kind.lower()} {name.db}.{name.table}") == named
 
 
 def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason() -> None:
@@ -124,7 +129,7 @@ def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason(
     with pytest.raises(TargetError, match="a statement") as refused:
         selection.check_all_filterable(survey, BACKUP, GtidSet())
     assert "--without 0-1-5,0-1-7." in refused.value.hint
-    _, second = selection.warnings(survey, LATER, GtidSet())
+    _, second = selection.list_skipped_change_warnings(survey, LATER, GtidSet())
     assert second.endswith("a rename")
 
 
@@ -139,13 +144,13 @@ def test_recovery_never_auto_adds_an_excluded_table_and_suggests_removing_the_ex
         "parents": {"a.p": True},
         "other_names": [{"table": "a.p", "gtid": "0-1-5", "is_created": True}],
     }
-    assert not selection.needed(patterns, keys, tables)
+    assert not selection.list_related_table_patterns(patterns, keys, tables)
     assert not selection.find_future_parent_tables(patterns, survey, tables)
-    assert not renames.needed(patterns, survey, tables)
+    assert not renames.list_names_to_add_to_filter(patterns, survey, tables)
     with pytest.raises(TargetError) as for_key:
         selection.check_crossing_foreign_keys(patterns, keys)
     with pytest.raises(TargetError) as for_rename:
-        renames.check(patterns, survey, GtidSet(), again="")
+        renames.check_renames_within_filter(patterns, survey, GtidSet(), again="")
     for refused in for_key, for_rename:
         assert refused.value.hint.endswith("--only 'a.*,!a.x,a.p'")
     (warning,) = selection.warn_of_unused_exclusions(patterns, tables)
@@ -159,7 +164,7 @@ def test_parent_table_excluded_in_different_letter_case_is_not_reported_as_requi
         [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
     )
     tables = [Table("a", "c"), Table("a", "p")]
-    assert not selection.needed(TablePatterns.parse("a.*,!a.P"), keys, tables)
+    assert not selection.list_related_table_patterns(TablePatterns.parse("a.*,!a.P"), keys, tables)
 
 
 def test_later_recovery_run_does_not_inherit_earlier_table_exclusions() -> None:

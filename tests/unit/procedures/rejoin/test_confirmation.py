@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.rejoin.confirmation import ServerRun, doubts
+from kingbus.procedures.rejoin.confirmation import ServerRun, reasons_commits_may_be_confirmed
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.facts import Facts
+from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
 
 ON = SemiSync(word="source", settings={"enabled": "ON", **SAFE_SETTINGS})
 CRASHED = ServerRun(times={99, 100})
-IDLE = ServerRun(was_relayed=False)
-WRITTEN = ServerRun(times={200}, was_relayed=False)
+IDLE = ServerRun(first_commits_were_relayed=False)
+WRITTEN = ServerRun(times={200}, first_commits_were_relayed=False)
 
 
 @pytest.mark.parametrize(
@@ -27,28 +27,28 @@ WRITTEN = ServerRun(times={200}, was_relayed=False)
         ([CRASHED, WRITTEN], "8.4.2", replace(ON, is_waiting=False), "time out"),
         ([CRASHED, WRITTEN], "8.4.2", replace(ON, clients=1), "another replica"),
         ([replace(CRASHED, was_shut_down=True), IDLE], "8.4.2", ON, "shut down"),
-        ([replace(CRASHED, was_relayed=False), IDLE], "8.4.2", ON, "did not see"),
+        ([replace(CRASHED, first_commits_were_relayed=False), IDLE], "8.4.2", ON, "did not see"),
         ([replace(WRITTEN, times={90})], "5.7.44", ON, "only later"),
-        ([replace(WRITTEN, may_have_gone_on=True)], "5.7.44", ON, "only later"),
-        ([replace(WRITTEN, times={90}, may_have_gone_on=True)], "8.4.2", ON, ""),
+        ([replace(WRITTEN, may_have_kept_committing=True)], "5.7.44", ON, "only later"),
+        ([replace(WRITTEN, times={90}, may_have_kept_committing=True)], "8.4.2", ON, ""),
         ([ServerRun(times={150}), IDLE], "8.4.2", ON, "did not see"),
         ([ServerRun(times={90, 95, 99}), IDLE], "8.4.2", ON, "went on"),
-        ([replace(CRASHED, went_on=True)], "8.4.2", ON, "went on"),
-        ([replace(CRASHED, groups=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
+        ([replace(CRASHED, kept_committing=True)], "8.4.2", ON, "went on"),
+        ([replace(CRASHED, commit_group_count=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],
 )
 def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_provably_on(
     runs, version, semi_sync, expected
 ):
-    facts = Facts(
+    facts = DatabaseServerFacts(
         address="db:3306",
-        dialect=Dialect.of_server(version),
+        dialect=Dialect.from_version_string(version),
         uuid="",
         server_id=1,
         started=min(runs[-1].times, default=200),
         executed=GtidSet(),
         semi_sync=semi_sync,
     )
-    why = next(doubts(runs, facts, lost_at=100), "")
+    why = next(reasons_commits_may_be_confirmed(runs, facts, lost_at=100), "")
     assert expected in why
     assert bool(why) == bool(expected)

@@ -18,7 +18,9 @@ parse = GtidSet.parse
 
 def test_mysql_gtids_missing_on_other_servers_are_errant_on_the_old_source() -> None:
     split = split_mysql_gtids(parse(f"{OLD}:1-9,{NEW}:1-2"), parse(f"{OLD}:1-4:6-7,{NEW}:1-50"))
-    assert split == GtidSplit(kept=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), own=parse(f"{OLD}:5:8-9"))
+    assert split == GtidSplit(
+        shared_gtids=parse(f"{OLD}:1-4:6-7,{NEW}:1-2"), unreplicated_gtids=parse(f"{OLD}:5:8-9")
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,12 +45,14 @@ def test_unreplicated_mariadb_sequence_numbers_are_errant_on_the_old_source(
     state: str, had: str, purged: str, kept: str, own: list[int]
 ) -> None:
     split = split_mariadb_gtids(parse(state), parse(had), purged=parse(purged), server_id=1)
-    assert format_gtid_binlog_state(split.kept) == kept
-    assert [n for _, _, first, last in split.own.runs() for n in range(first, last + 1)] == own
+    assert format_gtid_binlog_state(split.shared_gtids) == kept
+    assert [
+        n for _, _, first, last in split.unreplicated_gtids.runs() for n in range(first, last + 1)
+    ] == own
 
 
 def test_write_to_the_old_source_during_a_rewind_is_detected() -> None:
-    split = GtidSplit(kept=parse(f"{OLD}:1-7"), own=parse(f"{OLD}:8"))
+    split = GtidSplit(shared_gtids=parse(f"{OLD}:1-7"), unreplicated_gtids=parse(f"{OLD}:8"))
     verdicts = {"": True, f"{OLD}:1-8": True, f"{OLD}:1-9": False, f"{OLD}:1": False}
     for logged, verdict in verdicts.items():
         assert has_no_writes_since_rewind(split, parse(logged), is_mariadb=False) == verdict, logged

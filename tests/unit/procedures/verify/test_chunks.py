@@ -6,14 +6,14 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.verify.definitions import Column, Definition, Index
+from kingbus.procedures.verify.definitions import Column, ComparedTableDefinition, Index
 from kingbus.procedures.verify.queries import ChecksumQueryBuilder
 from kingbus.servers.dialect import Dialect
 from kingbus.statements.statement import Table
 
 
 def column(declared: str, collation: str | None = None, name: str = "a") -> Column:
-    return Column.of(
+    return Column.from_information_schema_row(
         {
             "COLUMN_NAME": name,
             "DATA_TYPE": declared.partition("(")[0].split()[0],
@@ -45,21 +45,26 @@ def test_column_definitions_compare_equal_if_they_store_the_same_values(
 
 
 def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
-    definition = Definition(
+    definition = ComparedTableDefinition(
         table=Table("shop", "t"),
         engine="INNODB",
         kind="BASE TABLE",
         columns=(column("int", name="a"), column("int", name="b")),
         indexes=(Index(name="i", columns=("a", "b"), sorted_by=("a", "b"), is_unique=True),),
     )
-    queries = ChecksumQueryBuilder(definition, definition, [Dialect.of_server("8.4.0")] * 2)
+    queries = ChecksumQueryBuilder(
+        definition, definition, [Dialect.from_version_string("8.4.0")] * 2
+    )
     assert not queries.key, "a unique index allows many rows with NULL"
     keys = list(itertools.product((None, "1", "2"), repeat=2))
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE TABLE t (a INT, b INT)")
         database.executemany("INSERT INTO t VALUES (?, ?)", keys)
         for (first, one), (second, other) in itertools.combinations(enumerate(keys, 1), 2):
-            chunks = (queries.between(*ends) for ends in ((None, one), (one, other), (other, None)))
+            chunks = (
+                queries.key_range_where_sql(*ends)
+                for ends in ((None, one), (one, other), (other, None))
+            )
             found = [
                 [number for (number,) in database.execute(f"SELECT rowid FROM t WHERE {chunk}")]
                 for chunk in chunks
@@ -69,10 +74,10 @@ def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
 
 
 def test_verify_uses_an_index_even_if_its_sort_order_differs_between_server_versions():
-    def definition(*sorted_by: str) -> Definition:
+    def definition(*sorted_by: str) -> ComparedTableDefinition:
         index = Index(name="PRIMARY", columns=("a", "b"), sorted_by=sorted_by, is_unique=True)
         columns = tuple(Column(name=name, kind="int", full_type="int") for name in "ab")
-        return Definition(
+        return ComparedTableDefinition(
             table=Table("shop", "t"),
             engine="INNODB",
             kind="BASE TABLE",
@@ -80,7 +85,7 @@ def test_verify_uses_an_index_even_if_its_sort_order_differs_between_server_vers
             indexes=(index,),
         )
 
-    dialects = [Dialect.of_server("8.0.33"), Dialect.of_server("5.7.20")]
+    dialects = [Dialect.from_version_string("8.0.33"), Dialect.from_version_string("5.7.20")]
     queries = ChecksumQueryBuilder(definition("a"), definition("a", "b"), dialects)
     assert [each.name for each in queries.key] == ["a", "b"]
     assert [each.name for each in queries.order] == ["a"]

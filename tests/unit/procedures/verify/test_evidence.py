@@ -1,6 +1,6 @@
 """Repeated reads of two servers decide whether a row is equal or different."""
 
-from kingbus.procedures.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, Evidence
+from kingbus.procedures.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, RowDifferenceEvidence
 
 KEY = "row"
 
@@ -9,8 +9,10 @@ def rows(own: tuple[int, ...] | None, other: tuple[int, ...] | None) -> list[dic
     return [{} if values is None else {KEY: values} for values in (own, other)]
 
 
-def judged(samples: list[list[dict]], *, logs_rows: bool = True, width: int = 1) -> Evidence[str]:
-    evidence = Evidence([KEY], width, logs_rows=logs_rows)
+def judged(
+    samples: list[list[dict]], *, logs_rows: bool = True, width: int = 1
+) -> RowDifferenceEvidence[str]:
+    evidence = RowDifferenceEvidence([KEY], width, logs_rows=logs_rows)
     for sample in samples:
         evidence.add_sample(sample, is_quiet=False)
     return evidence
@@ -47,7 +49,7 @@ def test_with_statement_logging_rows_match_only_at_a_common_binlog_position():
 
 
 def test_verify_needs_only_three_samples_to_confirm_a_difference_on_an_idle_source():
-    evidence = Evidence([KEY], 1, logs_rows=True)
+    evidence = RowDifferenceEvidence([KEY], 1, logs_rows=True)
     for _ in range(3):
         assert not evidence.different
         evidence.add_sample(rows((1,), (2,)), is_quiet=True)
