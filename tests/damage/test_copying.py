@@ -52,14 +52,14 @@ def test_member_recovers_from_faults_injected_while_copying_the_raft_log_from_a_
     assert matrix.counts
 
 
-def test_a_log_copy_fetches_only_the_data_that_the_recipient_lacks(members: Members) -> None:
+def test_log_copy_fetches_only_the_data_that_the_new_member_lacks(members: Members) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
         new, away, no_index = (fetch(members.clone(n), donor) for n in ("new", "away", "no index"))
 
     assert new > away > no_index == 0
 
 
-def test_log_copy_prefetch_list_matches_the_actual_fetch_order(members: Members) -> None:
+def test_log_copy_prefetches_files_in_the_order_they_are_read(members: Members) -> None:
     machine = members.clone("new")
     with (
         running(members.clone("donor")) as node,
@@ -78,7 +78,7 @@ def test_log_copy_prefetch_list_matches_the_actual_fetch_order(members: Members)
 
 
 @pytest.mark.parametrize("second", ["donor", "other"])
-def test_an_interrupted_log_copy_resumes(members: Members, second: str) -> None:
+def test_interrupted_raft_log_copy_from_a_peer_resumes(members: Members, second: str) -> None:
     """With the same donor at the next byte, with another one at the next segment."""
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
@@ -99,7 +99,7 @@ def test_an_interrupted_log_copy_resumes(members: Members, second: str) -> None:
     assert members.judge("new", machine).outcome == "up"
 
 
-def test_a_purge_at_the_donor_during_a_copy_does_not_damage_the_copy(members: Members) -> None:
+def test_purge_on_the_donor_does_not_corrupt_a_running_log_copy(members: Members) -> None:
     machine = members.clone("new")
     with running(members.clone("donor")) as node, node.offer() as donor:
         held, second = donor.deleted_open_file_bytes(), donor.offer.segments[1].first_index
@@ -109,7 +109,7 @@ def test_a_purge_at_the_donor_during_a_copy_does_not_damage_the_copy(members: Me
     assert members.judge("new", machine).outcome == "up"
 
 
-def test_member_built_from_a_log_copy_can_compress_its_log_and_serve_copies_to_peers(
+def test_member_created_by_log_copy_can_compress_its_log_and_act_as_a_donor(
     members: Members,
 ) -> None:
     first, second = members.clone("away"), members.clone("new")
@@ -157,7 +157,7 @@ def flip(path: Path, offset: int) -> None:
     ("pattern", "offset", "error"),
     [("log/0*.segment", 3000, CorruptRecordError), ("state/*.sst", 10, DamagedDatabaseError)],
 )
-def test_donor_verifies_its_log_and_confirms_corruption_reported_by_the_recipient(
+def test_donor_rechecks_its_log_when_the_receiving_member_reports_corruption(
     members: Members, pattern: str, offset: int, error: type[Exception]
 ) -> None:
     with running(members.clone("donor")) as node, node.offer() as donor:
@@ -194,7 +194,9 @@ def rewrite(node: Running, peer: Running, number: int) -> None:
     repair_segment(node.log, segment, lambda lo, hi: peer.log.read(lo, hi, 1 << 20), len)
 
 
-def test_log_copy_detects_corruption_in_the_padding_of_a_repaired_segment(members: Members) -> None:
+def test_log_copy_fails_on_a_corrupt_last_byte_in_a_previously_repaired_segment(
+    members: Members,
+) -> None:
     with running(members.clone("donor")) as node, running(members.clone("other")) as peer:
         rewrite(node, peer, 1)
         with node.offer() as donor:
@@ -215,7 +217,7 @@ def test_interrupted_log_copy_fetches_purged_entries_from_a_second_donor(members
             assert members.finish("new", machine, donor).outcome == "up"
 
 
-def test_log_copy_missing_its_last_segment_fails_at_startup_as_corrupt(
+def test_startup_reports_corruption_if_a_copied_log_lacks_its_last_segment(
     members: Members,
 ) -> None:
     machine = members.clone("new")

@@ -20,7 +20,7 @@ def test_a_crash_between_any_two_system_calls_loses_no_durable_write(tmp_path: P
     assert {outcome for _, outcome in matrix.counts} == {"up"}
 
 
-def test_after_a_failed_fsync_a_restart_does_not_treat_cached_data_as_durable(
+def test_restart_after_a_failed_fsync_does_not_trust_data_in_the_page_cache(
     tmp_path: Path,
 ) -> None:
     """The next start takes nothing for durable that only the page cache has."""

@@ -29,6 +29,6 @@ def test_model_checker_reports_a_restarted_source_that_is_never_made_writable():
 
 
 @pytest.mark.parametrize("mutant", list(about_suspects()), ids=lambda each: each.text)
-def test_removing_any_suspect_server_rule_makes_the_model_checker_find_a_violation(mutant):
+def test_model_checker_fails_if_any_rule_for_detecting_data_loss_is_disabled(mutant):
     scenarios = (replace(each, rules=mutant.rules) for each in SCENARIOS if each.has_sightings)
     assert any(Search(each, stops_at_first=True).run(faults=1).violations for each in scenarios)

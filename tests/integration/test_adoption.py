@@ -17,7 +17,7 @@ HOUR = 3600
 
 
 @both
-def test_adopting_delayed_replica_of_an_intermediate_primary_keeps_a_single_channel(
+def test_moving_a_delayed_replica_to_the_relay_keeps_a_single_replication_channel(
     world: World, name: str
 ):
     scene = Scene(world, name)
@@ -44,7 +44,7 @@ def test_adopting_delayed_replica_of_an_intermediate_primary_keeps_a_single_chan
 
 
 @both
-def test_adoption_is_refused_if_it_would_discard_relay_logs_the_relay_cannot_resend(
+def test_moving_a_replica_to_the_relay_is_refused_if_its_relay_logs_would_be_lost(
     world: World, name: str
 ):
     scene = Scene(world, name)
@@ -102,7 +102,7 @@ def test_replica_with_foreign_gtids_can_be_adopted_with_the_no_promote_option(
 
 
 @both
-def test_adoption_is_refused_if_replica_depends_on_tables_of_an_intermediate_primary(
+def test_adoption_refuses_a_replica_that_needs_tables_of_an_intermediate_primary(
     world: World, name: str
 ):
     scene = Scene(world, name, extra=["loose_gtid_strict_mode=OFF"])
@@ -114,7 +114,7 @@ def test_adoption_is_refused_if_replica_depends_on_tables_of_an_intermediate_pri
     scene.refuses(replica, "--no-promote", because="would no longer be updated: bank.reports")
 
 
-def test_adopting_delayed_file_position_mariadb_replica_skips_no_transactions(world: World):
+def test_moving_a_delayed_mariadb_replica_to_the_relay_skips_no_transactions(world: World):
     """When its receiver connects, MariaDB sets `gtid_slave_pos` to what has been received."""
     scene = Scene(world, MARIADB)
     replica = scene.replica_of(
@@ -133,7 +133,7 @@ def test_adopting_delayed_file_position_mariadb_replica_skips_no_transactions(wo
     scene.await_balance(replica)
 
 
-def test_file_position_mysql_replica_is_adopted_unless_its_gtid_set_has_holes(world: World):
+def test_file_position_replica_can_move_to_the_relay_unless_its_gtid_set_has_holes(world: World):
     scene = Scene(world, MYSQL_9)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -212,7 +212,7 @@ def test_adoption_restores_the_original_source_if_the_sql_thread_fails(world: Wo
     scene.await_balance(replica)
 
 
-def test_replica_adoption_does_not_reuse_the_replication_user_of_another_channel(
+def test_moving_a_replica_to_the_relay_does_not_reuse_another_channels_user(
     world: World,
 ):
     scene = Scene(world, MARIADB)
@@ -230,7 +230,9 @@ def test_replica_adoption_does_not_reuse_the_replication_user_of_another_channel
 
 
 @both
-def test_adoption_login_check_does_not_break_a_semi_sync_replica(world: World, name: str):
+def test_login_check_before_moving_a_semi_sync_replica_does_not_break_replication(
+    world: World, name: str
+):
     plugins = ["plugin_load_add=semisync_source.so;semisync_replica.so"]
     scene = Scene(world, name, extra=[] if name == MARIADB else plugins)
     word = "slave" if scene.is_mariadb else "replica"
@@ -245,7 +247,7 @@ def test_adoption_login_check_does_not_break_a_semi_sync_replica(world: World, n
     scene.await_balance(replica)
 
 
-def test_adoption_refuses_mariadb_replica_with_local_transaction_in_gtid_strict_mode(world: World):
+def test_adoption_refuses_a_strict_mode_mariadb_replica_with_an_errant_transaction(world: World):
     scene = Scene(world, MARIADB)
     replica = scene.replica_of(scene.source)
     scene.start_relay()
@@ -259,7 +261,9 @@ def test_adoption_refuses_mariadb_replica_with_local_transaction_in_gtid_strict_
 
 @pytest.mark.thorough
 @both
-def test_adoption_is_refused_instead_of_hanging_on_a_locked_table(world: World, name: str):
+def test_moving_a_replica_to_the_relay_fails_instead_of_hanging_on_a_locked_table(
+    world: World, name: str
+):
     scene = Scene(world, name)
     replica = scene.replica_of(scene.source)
     scene.start_relay()

@@ -105,7 +105,9 @@ def test_new_replica_reads_purged_binlogs_from_the_s3_archive(
         assert SECRET_KEY.encode() not in path.read_bytes(), path
 
 
-def test_a_directory_and_a_store_that_is_away(world: World, modern: Installation) -> None:
+def test_replica_resumes_after_an_archive_directory_outage(
+    world: World, modern: Installation
+) -> None:
     """A replica that needs the archive while it is away comes back by itself until it is there, and
     a purge by hand leaves what is not archived."""
     place = world.directory / "archive"

@@ -49,7 +49,7 @@ def assert_dumps_equal(cluster: KingbusCluster, source: MySQLServer) -> None:
         assert dumped(node.listen_port, LISTENER_USER, LISTENER_PASSWORD) == wanted, node.name
 
 
-def test_plain_compressed_and_encrypted_members_serve_the_same_binlogs(
+def test_members_serve_identical_binlogs_whether_or_not_they_compress_or_encrypt(
     world: World, modern: Installation, tmp_path: Path
 ) -> None:
     """Replicas of each equal the source, also when all members were killed and started again, each

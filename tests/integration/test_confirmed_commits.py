@@ -27,7 +27,7 @@ INSERT = "INSERT t VALUES ()"
 
 
 @pytest.mark.parametrize("name", [MARIADB, pytest.param(MYSQL_9, marks=pytest.mark.thorough)])
-def test_commits_are_provably_unconfirmed_only_after_a_crash_during_semi_sync_wait(
+def test_commit_counts_as_unacknowledged_only_if_the_source_crashed_awaiting_semi_sync(
     world: World, name: str
 ) -> None:
     is_mariadb = name == MARIADB

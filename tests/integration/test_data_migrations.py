@@ -156,7 +156,7 @@ def saved_keys(report: dict[str, Any], table: str) -> list[int]:
 
 
 @flavors
-def test_undo_and_recovery_need_accept_dependent_if_later_writes_used_the_bad_data(
+def test_undo_and_recovery_need_confirmation_if_later_writes_depend_on_the_bad_data(
     world: World, installed
 ) -> None:
     site, mistakes = Site(world, installed(), list(DEPENDENT)), []
@@ -177,9 +177,7 @@ def test_undo_and_recovery_need_accept_dependent_if_later_writes_used_the_bad_da
 
 
 @flavors
-def test_recovery_skipping_a_bulk_update_is_inexact_but_skipping_a_harmless_one_is_not(
-    world: World, installed
-) -> None:
+def test_recovery_is_reported_inexact_if_it_skips_a_bulk_update(world: World, installed) -> None:
     site = Site(world, installed(), ["harmless", "bulk"])
     harmless = site.play("harmless", HARMLESS)
     end = last_gtid(site.source, site.source.gtid_executed())
@@ -249,7 +247,7 @@ def test_recovery_that_skips_a_delete_on_a_keyless_table_is_reported_inexact(
 
 
 @pytest.mark.thorough
-def test_single_table_recovery_fails_if_percona_checksums_has_a_trigger_on_that_table(
+def test_table_recovery_fails_if_a_percona_checksums_trigger_references_the_table(
     world: World,
 ) -> None:
     site = Site(world, mariadb(), [])

@@ -22,7 +22,9 @@ from tests.support.world import World
 pytestmark = pytest.mark.mysql
 
 
-def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
+def test_doctor_reports_wrong_passwords_and_a_replica_that_cannot_apply(
+    world: World, modern: Installation
+) -> None:
     """Wrong passwords of a replica and for the source, and a replica that cannot apply."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)

@@ -45,7 +45,7 @@ class Guarded:
 
 
 @pytest.mark.parametrize(("name", "restarts_guard"), [(MYSQL_9, False), (MARIADB, True)])
-def test_guard_does_not_fail_over_after_emergency_exit_disabled_semi_sync(
+def test_guard_does_not_fail_over_after_semi_sync_was_disabled_in_an_emergency(
     world: World, name: str, restarts_guard: bool
 ) -> None:
     with ExitStack() as stack:
@@ -65,7 +65,7 @@ def test_guard_does_not_fail_over_after_emergency_exit_disabled_semi_sync(
         assert not site.pair.write(site.candidate)
 
 
-def test_guard_fails_over_once_the_relay_returns_if_the_source_died_during_the_outage(
+def test_guard_fails_over_a_source_that_died_during_a_relay_outage_once_the_relay_is_up(
     world: World,
 ) -> None:
     with ExitStack() as stack:
@@ -77,7 +77,7 @@ def test_guard_fails_over_once_the_relay_returns_if_the_source_died_during_the_o
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
 
 
-def test_emergency_semi_sync_off_refuses_replicas_and_explains_how_to_enable_writes(
+def test_emergency_semi_sync_off_refuses_to_run_on_a_replica_and_prints_a_hint(
     world: World,
 ) -> None:
     with ExitStack() as stack:

@@ -60,7 +60,9 @@ def test_a_reconnecting_replica_is_sent_its_backlog_directly_from_the_log_files(
 
 
 @mysql_56_is_thorough
-def test_leader_killed_under_load(world: World, installation: Installation) -> None:
+def test_replicas_match_the_source_after_the_leader_is_killed_under_load(
+    world: World, installation: Installation
+) -> None:
     """kill -9 of the leader while rows are written: replicas on other nodes do not even notice."""
     source, cluster = world.relayed(installation)
     leader = cluster.leader()
@@ -146,7 +148,9 @@ def test_replication_resumes_automatically_after_a_full_cluster_restart(
 
 
 @mysql_56_is_thorough
-def test_fourth_node_joins_serves_and_leaves(world: World, installation: Installation) -> None:
+def test_fourth_node_joins_serves_binlogs_and_stops_when_removed(
+    world: World, installation: Installation
+) -> None:
     """A node added to a running cluster serves the whole log; removed, it stops by itself."""
     source, cluster = world.relayed(installation)
     workload.small_transactions(source, 500)

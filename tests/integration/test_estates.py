@@ -60,7 +60,9 @@ def test_failover_to_a_restored_standby_with_an_empty_binlog_succeeds(
 
 
 @pytest.mark.mysql
-def test_a_standby_with_both_histories_of_a_source_is_refused(pool: Pool, tmp_path: Path) -> None:
+def test_failover_refuses_a_standby_that_diverged_after_a_source_restore(
+    pool: Pool, tmp_path: Path
+) -> None:
     """It has one transaction from after the source was put back, and the last ones of the relay."""
     drill = Drill(flavor="mariadb", semi_sync=False, standbys="source", naming="list", steps=())
     estate = Estate(drill, pool.of("mariadb"), tmp_path)
@@ -96,7 +98,7 @@ def test_a_standby_with_both_histories_of_a_source_is_refused(pool: Pool, tmp_pa
 
 
 @pytest.mark.mysql
-def test_drill_checker_detects_differing_rows_despite_equal_gtid_sets(
+def test_test_checker_detects_differing_rows_despite_equal_gtid_sets(
     pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def change_row(fate: Fate, step: Step) -> None:
@@ -112,7 +114,7 @@ def test_drill_checker_detects_differing_rows_despite_equal_gtid_sets(
     assert perform(drill, pool, tmp_path / "drill").violation.startswith("OK, but")
 
 
-def test_drill_parser_extracts_kingbus_commands_from_printed_advice() -> None:
+def test_test_helper_extracts_kingbus_commands_from_printed_advice() -> None:
     text = (
         "Wait: kingbus source failover --to 10.0.0.2:3306 --wait 120s. Or `kingbus source start`,"
         " (kingbus replica sql), or: kingbus source give-up 0-1-7..9. If they do no harm: kingbus"

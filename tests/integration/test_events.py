@@ -54,7 +54,9 @@ def taker() -> Iterator[Taker]:
         server.shutdown()
 
 
-def test_what_happens_is_told(world: World, taker: Taker) -> None:
+def test_member_failures_and_leader_changes_appear_in_the_event_log(
+    world: World, taker: Taker
+) -> None:
     """A source that is pulled from, a member that is killed and comes back, a new leader: every
     member has the same lines, and whoever takes the events gets each of them.
     """

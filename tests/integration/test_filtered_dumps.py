@@ -100,7 +100,7 @@ def _complete_in_another_dump(replica: MySQLServer, source: MySQLServer, size: i
         ),
     ],
 )
-def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
+def test_filtered_replica_resumes_after_an_unfilterable_transaction(
     world: World, flavor: str, by_gtid: bool, size: int
 ) -> None:
     installation = getattr(servers, flavor)()
@@ -176,7 +176,7 @@ def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
 
 
 @pytest.mark.thorough
-def test_filtered_dump_detects_a_checksum_table_trigger_created_before_the_dump(
+def test_filtered_dump_detects_an_existing_trigger_on_the_checksum_table(
     world: World,
 ) -> None:
     source = world.server(servers.mariadb(), "source", server_id=1, extra=("binlog_format=ROW",))

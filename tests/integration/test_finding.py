@@ -106,7 +106,7 @@ def changes(every: Sequence[dict[str, Any]]) -> list[tuple[str, int | None]]:
 
 
 @pytest.mark.parametrize("installed", [modern, mariadb])
-def test_find_lists_all_changes_of_a_table_from_a_node_or_the_archive(
+def test_binlog_find_lists_all_changes_to_a_table_from_a_node_or_the_archive(
     world: World, installed: Any
 ) -> None:
     """From a running node, from a stopped one, and after the log was purged, from the archive."""

@@ -126,7 +126,7 @@ def test_the_relay_fails_over_to_another_galera_node(world: World, mariadb: Inst
     assert replica.replica_errors() == []
 
 
-def test_relay_refuses_failover_between_galera_nodes_with_different_gtid_numbering(
+def test_failover_is_refused_between_galera_nodes_with_different_gtid_numbering(
     world: World, mariadb: Installation
 ) -> None:
     """Without wsrep_gtid_mode, one local statement shifts a node's numbers. A direct replica would

@@ -36,7 +36,7 @@ def _site(flavor: str, directory: Path) -> Iterator[Site]:
         site.end()
 
 
-def test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies(tmp_path: Path) -> None:
+def test_failover_and_rejoin_complete_although_a_guard_dies_midway(tmp_path: Path) -> None:
     fault = Fault(flavor="mariadb", kind=faults.KILL, guard_step=3)
     with _site(fault.flavor, tmp_path) as site:
         outcome = rounds.perform(site, fault)

@@ -76,7 +76,9 @@ def test_guard_chooses_failover_candidates_by_approval_and_priority(world: World
         assert not stranger.has(ADMIN_PASSWORD)
 
 
-def test_source_set_by_a_non_admin_user_is_not_auto_approved_for_guard_logins(world: World) -> None:
+def test_source_is_approved_for_guard_logins_only_if_an_admin_configured_it(
+    world: World,
+) -> None:
     cluster = world.cluster(count=1)
     node = cluster.leader()
     node.ask("POST", "/users", {"name": OPERATOR[0], "role": "operate", "password": OPERATOR[1]})

@@ -25,7 +25,7 @@ FLAVORS = {
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_guards_handle_servers_restarted_with_the_option_file_of_another_role(
+def test_guards_correct_servers_that_restart_with_the_wrong_roles_config_file(
     world: World, flavor: str
 ) -> None:
     estate = Estate(world, FLAVORS[flavor](), nodes=1)

@@ -221,7 +221,9 @@ def test_a_transaction_interrupted_by_source_crashes_is_delivered_once_and_whole
 
 @pytest.mark.parametrize("kills", _KILLS)
 @mysql_56_is_thorough
-def test_leader_dies_inside_a_transaction(scene: Scene, kills: int) -> None:
+def test_transaction_is_delivered_once_if_the_leader_dies_while_receiving_it(
+    scene: Scene, kills: int
+) -> None:
     """Several kills of the leader, each inside the same transaction: it is seen once, whole."""
     for depth in depths(kills):
         leader = scene.wait_inside(depth)

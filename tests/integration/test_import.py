@@ -104,7 +104,7 @@ class ForkingMachines(Machines):
         return output
 
 
-def test_the_manual_recovers_a_server_from_imported_binlogs_and_a_dump(
+def test_documented_steps_recover_a_server_from_a_dump_and_imported_binlogs(
     world: World, modern: Installation
 ) -> None:
     """By the commands of the manual alone."""
@@ -170,7 +170,7 @@ def copy_of(source: MySQLServer, files: Path) -> list[Path]:
     return [files / name for name in source.binlog_files()]
 
 
-def test_import_names_faulty_files_and_suggests_working_options(
+def test_import_errors_name_the_faulty_binlog_and_suggest_working_options(
     originals: MySQLServer, tmp_path: Path
 ) -> None:
     files, to = tmp_path / "files", tmp_path / "archive"
@@ -332,7 +332,7 @@ def replicates(world: World, cluster: KingbusCluster, source: MySQLServer) -> No
 
 
 @pytest.mark.thorough
-def test_server_encrypted_binlogs_are_refused_but_fetched_copies_are_imported(
+def test_import_refuses_encrypted_binlogs_but_accepts_copies_fetched_from_the_server(
     world: World, mariadb: Installation
 ) -> None:
     keys, to, raw = (world.directory / name for name in ("keys", "archive", "raw"))

@@ -109,7 +109,7 @@ def test_a_cluster_is_restored_from_its_archive(world: World, modern: Installati
 @pytest.mark.thorough
 @pytest.mark.filterwarnings("ignore:'db' is deprecated")
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_printed_steps_after_a_cluster_restore_unblock_commits_and_reconnect_replicas(
+def test_steps_printed_by_cluster_restore_unblock_commits_and_reconnect_replicas(
     world: World, name: str
 ) -> None:
     """Nothing is in the configuration, commits wait, and readers are ahead of the archive."""

@@ -45,7 +45,7 @@ def follow_fixed_list(replica: MySQLServer, cluster: KingbusCluster, first: King
     replica.start_replica()
 
 
-def test_replica_failover_source_list_tracks_nodes_that_die_join_and_leave(
+def test_replicas_connection_failover_list_follows_relay_membership_changes(
     world: World, modern: Installation
 ) -> None:
     """It was told one node, by the statements that the command prints."""

@@ -195,7 +195,7 @@ def rows_of_the_manual() -> set[str]:
 
 
 @pytest.mark.parametrize("server", [modern, mariadb])
-def test_clients_see_the_relay_as_one_consistent_mysql_server_across_a_source_failover(
+def test_relay_keeps_one_server_identity_for_clients_across_a_source_failover(
     world: World, server: Any
 ) -> None:
     installation: Installation = server()

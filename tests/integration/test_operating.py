@@ -186,7 +186,9 @@ def test_a_node_without_a_majority_still_serves_applied_transactions(
     assert replica.checksums() == source.checksums()
 
 
-def test_one_node_without_a_configuration_file(world: World, modern: Installation) -> None:
+def test_single_node_relays_binlogs_without_a_config_file(
+    world: World, modern: Installation
+) -> None:
     """`kingbus run --source` is a whole relay: it pulls at once, serves, and is restarted so."""
     source = begin(world, modern)
     port, data = processes.free_port(), world.directory / "single"

@@ -175,7 +175,7 @@ def test_query_forwarding_supports_prepared_statements_cursors_and_field_lists(
 
 
 @pytest.mark.filterwarnings("ignore:'db' is deprecated")
-def test_a_chunk_is_bracketed_by_the_sources_positions(scene: Scene) -> None:
+def test_cdc_snapshot_gets_the_sources_binlog_position_while_the_relay_lags(scene: Scene) -> None:
     """As Flink CDC does it, while the relay does not even have the file."""
     source = scene.source
     with scene.stalled(), scene.connect() as client:

@@ -124,7 +124,7 @@ def test_promote_makes_a_replica_the_source_after_a_switchover_freeze_or_crash(
         *(pytest.param(each, marks=thorough) for each in (MYSQL_9, MYSQL_80, MYSQL_57)),
     ],
 )
-def test_direct_replicas_take_over(world: World, name: str) -> None:
+def test_replica_attached_directly_to_the_source_can_be_promoted(world: World, name: str) -> None:
     """One has a commit in its relay log that nobody else has; one lacks what the relay has."""
     estate = estate_of(world, name, nodes=1)
     old, node = estate.source, estate.cluster.leader()
@@ -339,7 +339,7 @@ def test_promotion_needs_accept_loss_if_the_source_died_with_semi_sync_off(
 
 
 @thorough
-def test_semi_sync_timeout_implies_possible_loss_after_a_partition_but_not_a_crash(
+def test_semi_sync_timeout_means_possible_data_loss_after_a_partition_but_not_a_crash(
     world: World,
 ) -> None:
     """A crash is seen at once, however late the operator comes. Silence may hide commits."""
@@ -369,7 +369,7 @@ def test_semi_sync_timeout_implies_possible_loss_after_a_partition_but_not_a_cra
     assert (refused.returncode, "--accept-loss" in refused.stderr) == (1, True), refused
 
 
-def test_fencing_does_not_confirm_a_semi_sync_commit_interrupted_by_kill_query(
+def test_fencing_the_source_does_not_report_a_killed_semi_sync_commit_as_successful(
     world: World,
 ) -> None:
     """A driver's timeout sends KILL QUERY, which leaves the commit in its group."""

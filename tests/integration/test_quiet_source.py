@@ -46,7 +46,7 @@ def place_of(replica: MySQLServer) -> tuple[str, int]:
 
 
 @pytest.mark.parametrize("server", [modern, mariadb])
-def test_replicas_of_an_idle_source_reach_the_binlog_position_that_the_relay_reports(
+def test_replicas_of_an_idle_source_reach_the_relays_reported_binlog_position(
     world: World, server: Any
 ) -> None:
     scene = make_scene(world, server(), count=3)

@@ -202,7 +202,7 @@ async def test_permanent_source_errors_such_as_a_wrong_password_give_a_one_sente
             await in_thread(source.execute, "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'nowhere'")
 
 
-async def test_start_from_now_records_the_skipped_start_of_the_first_binlog_as_a_gap(
+async def test_starting_from_the_current_position_records_the_skipped_binlog_range_as_a_gap(
     modern, tmp_path
 ) -> None:
     """`start_from: now` begins inside a file; another source gets a new epoch, nothing twice."""

@@ -144,7 +144,7 @@ def test_recovery_from_a_promoted_mariadb_servers_backup_requires_explicit_backu
         checks.check(facts, names_backup=False)
 
 
-def test_recovery_does_not_count_leftover_binlogs_as_restored_transactions(
+def test_recovery_ignores_leftover_binlogs_on_the_restored_server(
     world: World, modern: Installation
 ) -> None:
     """MySQL counts everything in them as executed, and so a recovery would leave it out."""
@@ -182,7 +182,7 @@ def test_mariadb_backup_is_rolled_forward_to_just_before_the_bad_transaction(wor
 
 
 @pytest.mark.parametrize("flavor", ["mariadb", pytest.param("mysql", marks=pytest.mark.thorough)])
-def test_recovered_server_can_replace_the_source_and_skipped_gtids_stay_skipped(
+def test_recovered_server_can_become_the_source_without_replaying_skipped_gtids(
     world: World, flavor: str
 ) -> None:
     """What depends on the mistake is refused, an XA transaction is named, and what was left out

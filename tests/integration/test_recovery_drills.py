@@ -66,14 +66,14 @@ def test_recovery_test_checker_rejects_wrong_data_and_unnecessary_warnings(
         (2, "", "kingbus: no such option (see --help)\n"),
     ],
 )
-def test_drill_checker_rejects_command_output_without_a_clear_result(
+def test_test_checker_rejects_command_output_without_a_clear_result(
     status: int, stdout: str, stderr: str
 ) -> None:
     with pytest.raises(ViolationError, match="no proper ending"):
         ending_of(subprocess.CompletedProcess([], status, stdout, stderr))
 
 
-def test_drill_parser_extracts_options_and_sql_from_a_printed_hint() -> None:
+def test_test_helper_extracts_options_and_sql_from_a_printed_hint() -> None:
     hint = (
         "add --accept-dependent (it warns), --discard-gtids '0-2-7' or --without 0-1-7..9,0-1-12."
         " On the server: RESET MASTER; SET GLOBAL gtid_slave_pos='0-1-5'; and repeat the command"

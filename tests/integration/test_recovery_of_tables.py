@@ -347,7 +347,9 @@ def test_table_recovery_honors_lower_case_table_names(world: World, flavor: str)
 
 
 @pytest.mark.thorough
-def test_recover_begin_serves_selected_tables_to_a_manually_attached_server(world: World) -> None:
+def test_recover_begin_serves_only_the_selected_tables_to_a_manually_set_up_replica(
+    world: World,
+) -> None:
     scene = Scene(world, "modern", "binlog_transaction_compression=ON")
     scene.write(
         "CREATE TABLE shop.child (id INT, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)"
@@ -405,7 +407,7 @@ def test_table_recovery_works_from_a_restored_relay_without_a_source(world: Worl
 
 
 @pytest.mark.thorough
-def test_table_recovery_requires_parents_of_a_cascading_key_added_after_the_backup(
+def test_table_recovery_requires_parent_tables_of_a_foreign_key_added_after_the_backup(
     world: World,
 ) -> None:
     """One of them is old, and one is created on the way with a key of its own."""

@@ -80,7 +80,7 @@ class Scene:
 
 
 @pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
-def test_recovery_refuses_a_restored_server_whose_rows_contradict_its_gtid_executed(
+def test_recovery_refuses_a_restored_server_whose_data_does_not_match_gtid_executed(
     world: World, flavor: str
 ) -> None:
     scene = Scene(world, flavor)
@@ -154,7 +154,7 @@ def test_recovery_refuses_a_restored_server_whose_rows_contradict_its_gtid_execu
     assert "has reached" in scene.recover("--backup-gtids", monday, *end).stdout
 
 
-def test_recovery_hints_for_gtid_holes_reloaded_backups_and_memory_tables_fix_the_error(
+def test_recovery_error_hints_fix_gtid_holes_reloaded_backups_and_memory_tables(
     world: World,
 ) -> None:
     """Each hint is followed as it is printed."""
@@ -205,7 +205,7 @@ def test_recovery_hints_for_gtid_holes_reloaded_backups_and_memory_tables_fix_th
     assert scene.restored.checksums() == scene.source.checksums()
 
 
-def test_recovery_fills_a_gtid_hole_only_if_rows_show_the_transaction_is_missing(
+def test_recovery_replays_a_missing_gtid_only_if_its_row_changes_are_absent(
     world: World,
 ) -> None:
     """The server is like a parallel replica that has passed a transaction."""
@@ -392,7 +392,7 @@ def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_se
         assert "holds exactly" in said, said
 
 
-def test_recovery_does_not_report_unverifiable_rows_as_verified(world: World) -> None:
+def test_recovery_does_not_claim_to_have_verified_rows_it_could_not_check(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(
         "CREATE DATABASE shop",

@@ -188,7 +188,7 @@ def rebuilds(pair: Pair, old: MySQLServer, printed: str) -> None:
 
 
 @pytest.mark.parametrize("name", [pytest.param(MYSQL_9, marks=thorough), MARIADB, *OTHERS])
-def test_rejoin_rolls_back_the_old_sources_extra_transactions_or_prints_rebuild_steps(
+def test_rejoin_rolls_back_errant_transactions_or_prints_rebuild_steps(
     world: World, name: str
 ) -> None:
     pair = with_schema(world, name)
@@ -252,7 +252,7 @@ def dies(pair: Pair, old: MySQLServer, after: str) -> bool:
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_rewind_killed_at_any_step_can_be_rerun(world: World, name: str) -> None:
+def test_interrupted_rollback_of_the_old_source_can_be_rerun(world: World, name: str) -> None:
     pair = with_schema(world, name)
     own = ("UPDATE parent SET stock = stock + 1", "INSERT keyless VALUES (5, 'e')")
     for step in itertools.count(1):
@@ -273,7 +273,7 @@ def test_rewind_killed_at_any_step_can_be_rerun(world: World, name: str) -> None
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_fencing_does_not_confirm_waiting_semi_sync_commits_of_admin_sessions(
+def test_fencing_the_source_does_not_report_waiting_admin_commits_as_successful(
     world: World, name: str
 ) -> None:
     pair = Pair(world, name)

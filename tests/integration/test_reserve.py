@@ -49,7 +49,7 @@ def write(source: MySQLServer, size: int, *, until: MySQLServer) -> int:
 
 
 @pytest.mark.parametrize("times", [5, pytest.param(20, marks=pytest.mark.thorough)])
-def test_disk_usage_stays_within_reserve_data_size_under_sustained_writes(
+def test_disk_usage_stays_within_the_quota_under_sustained_writes(
     world: World, modern: Installation, times: int
 ) -> None:
     """Segments and index stay within the reserve on each node, all have the same first file, a
@@ -124,7 +124,7 @@ def test_disk_usage_stays_within_reserve_data_size_under_sustained_writes(
     assert leader.metric("kingbus_receiver_sessions_total") == 1
 
 
-def test_receiver_stops_before_the_active_binlog_outgrows_reserve_data_size(
+def test_receiver_stops_before_the_active_binlog_exceeds_the_disk_quota(
     world: World, modern: Installation
 ) -> None:
     """The receiver stops before the reserve is passed, and says so; with more room it goes on by

@@ -41,7 +41,9 @@ def channel_of(server: MySQLServer) -> tuple[str, int]:
 @pytest.mark.parametrize(
     "name", [MYSQL_9, *(pytest.param(each, marks=thorough) for each in (MARIADB, MYSQL_80))]
 )
-def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name: str) -> None:
+def test_existing_replica_can_be_adopted_and_an_empty_server_seeded(
+    world: World, name: str
+) -> None:
     pair = Pair(world, name)
     pair.check()
     (first,), port = pair.replicas, pair.cluster.leader().listen_port
@@ -99,7 +101,7 @@ def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name
 
 @thorough
 @pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_server_cloned_from_a_replica_with_possible_data_loss_inherits_the_warning(
+def test_clone_of_a_replica_with_possible_data_loss_gets_the_same_warning(
     world: World, name: str
 ) -> None:
     pair = Pair(world, name)

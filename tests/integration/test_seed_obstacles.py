@@ -45,7 +45,7 @@ def setting(server: MySQLServer, name: str, value: object) -> Iterator[None]:
     server.execute(f"SET GLOBAL {name} = %s", before)
 
 
-def test_refused_seed_leaves_the_replica_replicating(world: World) -> None:
+def test_replica_keeps_replicating_when_reseeding_is_refused(world: World) -> None:
     pair = Pair(world, MYSQL_9)
     pair.check()
     (replica,) = pair.replicas

@@ -82,7 +82,7 @@ def follow(replica: MySQLServer, node: KingbusNode, **how: object) -> None:
     replica.start_replica()
 
 
-def test_what_returned_is_in_the_relay_when_source_and_leader_die(
+def test_acknowledged_commits_survive_killing_both_source_and_leader(
     world: World, spelling: Spelling
 ) -> None:
     """AFTER_SYNC, a timeout that never passes; both killed at once under load, twice: every
@@ -151,7 +151,7 @@ def test_a_source_waiting_for_semi_sync_continues_with_the_next_leader(
     wait_acknowledging(cluster, spelling, source)
 
 
-def test_stopping_leader_wakes_the_sources_semi_sync_thread_for_the_next_leader(
+def test_leader_shutdown_unblocks_the_sources_semi_sync_thread_for_the_next_leader(
     world: World,
 ) -> None:
     """MySQL would read the next one's acknowledgements only a second after the connection ended."""
@@ -227,7 +227,9 @@ def shown(node: KingbusNode, sql: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("spelling", list(_SPELLINGS), indirect=True)
-def test_who_acknowledged_what_is_shown_both_ways(world: World, spelling: Spelling) -> None:
+def test_semi_sync_status_is_shown_for_source_relay_and_replica(
+    world: World, spelling: Spelling
+) -> None:
     """Source to relay to a replica that acknowledges: each says what it was told, and the same end
     is told everywhere; the source never waited in vain."""
     source, cluster = begin(world, spelling, count=1)

@@ -96,7 +96,7 @@ def test_semi_sync_can_be_enabled_and_disabled_under_write_load(world: World, na
 
 
 @pytest.mark.parametrize("word", ["source", "master"], ids=["mysql", "mariadb"])
-def test_a_full_source_is_freed_without_any_credentials_of_the_relay(
+def test_semi_sync_off_unblocks_the_source_without_relay_credentials(
     world: World, word: str
 ) -> None:
     """MySQL has semi-sync in its configuration too. On MariaDB, what waits is a GRANT."""

@@ -122,7 +122,7 @@ def test_errant_or_unreplicated_transactions_block_failover_until_accepted(
     wait_pulling(cluster, new)
 
 
-def test_later_writes_of_a_mariadb_server_do_not_hide_an_errant_one(
+def test_errant_mariadb_transaction_is_detected_despite_later_writes(
     world: World, mariadb: Installation
 ) -> None:
     """They reach the relay through the old source, which a tool has made its replica."""
@@ -153,7 +153,7 @@ def test_later_writes_of_a_mariadb_server_do_not_hide_an_errant_one(
         pytest.param("5.7", ("ROW", "ROW"), marks=pytest.mark.thorough),
     ],
 )
-def test_history_check_accepts_the_same_transaction_in_another_binlog_format(
+def test_divergence_check_accepts_the_same_transaction_in_another_binlog_format(
     world: World, installed: str, formats: tuple[str, str]
 ) -> None:
     """These servers have no commit times. One that wrote something else under a GTID differs."""
@@ -192,7 +192,7 @@ def test_history_check_accepts_the_same_transaction_in_another_binlog_format(
     assert code_of(node, new) == "differs"
 
 
-def test_the_relay_follows_a_load_balancer_that_alternates_between_servers(
+def test_relay_replicates_through_a_load_balancer_that_alternates_between_servers(
     world: World, mariadb: Installation
 ) -> None:
     """One of them is behind, and a proxy in front greets as MySQL."""
@@ -216,7 +216,7 @@ def test_the_relay_follows_a_load_balancer_that_alternates_between_servers(
         balancer.cut()
 
 
-def test_commits_count_as_unsafe_after_a_semi_sync_timeout_or_if_another_replica_acks(
+def test_commits_are_reported_unsafe_if_semi_sync_times_out_or_another_replica_acks(
     world: World, mariadb: Installation
 ) -> None:
     """It is void while another replica acknowledges, and after a timeout."""

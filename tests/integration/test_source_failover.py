@@ -291,7 +291,9 @@ def test_receiver_resumes_from_the_old_source_if_the_leader_dies_mid_failover(
     cluster.wait_for_gtids(new.gtid_executed(), new)
 
 
-def test_divergent_transactions_are_named_and_refused(world: World, modern: Installation) -> None:
+def test_failover_is_refused_and_lists_the_divergent_transactions(
+    world: World, modern: Installation
+) -> None:
     """What only the old source has is told by the failover, refused when it comes back as a
     replica, and in the way of it as a source; the others are not touched."""
     old, cluster = relayed(world, modern)
@@ -490,7 +492,7 @@ def test_a_promoted_mariadb_replica_becomes_the_source(world: World, mariadb: In
             promote(new)
 
 
-def test_divergent_transactions_of_a_mariadb_source_are_named_and_refused(
+def test_mariadb_failover_is_refused_and_lists_the_divergent_transactions(
     world: World, mariadb: Installation
 ) -> None:
     """As with MySQL, by the last GTIDs; what is not purged anywhere is not accepted as a gap."""
@@ -560,7 +562,9 @@ def begin_with_gap(
     return source, cluster, [replica, by_position], gap
 
 
-def test_a_gap_is_named_accepted_and_told_to_replicas(world: World, modern: Installation) -> None:
+def test_accepted_gtid_gap_gives_error_1236_to_replicas_that_lack_it(
+    world: World, modern: Installation
+) -> None:
     """The start is refused with the set; accepted is only that; replicas get error 1236 and not
     what follows; one that has the gap from elsewhere goes on."""
     source, cluster, replicas, gap = begin_with_gap(world, modern)

@@ -102,7 +102,7 @@ def test_receiver_detects_reset_master_in_file_position_mode(
     )
 
 
-def test_transactions_without_gtids_stop_the_receiver_until_an_operator_decides(
+def test_anonymous_transactions_stop_the_receiver_until_an_operator_intervenes(
     world: World,
 ) -> None:
     """Nothing shows that they are missing once the source has purged them. So an operator decides,
@@ -143,7 +143,7 @@ def test_a_restored_source_that_has_reused_gtids_is_detected(world: World, flavo
 
 
 @BOTH
-def test_after_accept_gap_new_replicas_work_and_those_with_lost_rows_are_refused(
+def test_after_accepting_a_gap_only_replicas_holding_lost_transactions_are_refused(
     world: World, flavor: str
 ) -> None:
     """One that has the lost rows is refused from then on, whatever the source's numbers are."""
@@ -235,7 +235,9 @@ def test_transactions_that_a_promoted_replica_lacks_can_be_accepted_as_lost(
 
 
 @pytest.mark.thorough
-def test_failover_refuses_a_standby_holding_transactions_accepted_as_lost(world: World) -> None:
+def test_failover_refuses_a_standby_that_has_transactions_already_declared_lost(
+    world: World,
+) -> None:
     """It has every GTID, and the relay no longer has the files that would show the difference."""
     story = Story(world, "mysql")
     stale = built_from(story.source, world, server_id=4)

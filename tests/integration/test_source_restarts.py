@@ -39,7 +39,7 @@ class Lone(Pair):
 
 
 @pytest.mark.parametrize("name", [MARIADB, pytest.param(MYSQL_9, marks=pytest.mark.thorough)])
-def test_source_that_reused_the_gtid_of_a_lost_commit_is_not_advertised_as_primary(
+def test_source_that_reused_a_lost_commits_gtid_fails_the_primary_health_check(
     world: World, name: str
 ) -> None:
     estate = Lone(world, name)

@@ -99,7 +99,9 @@ def begin(world: World, modern: Installation) -> tuple[MySQLServer, KingbusClust
     return source, cluster
 
 
-def test_receiver_at_a_prompt(world: World, modern: Installation) -> None:
+def test_receiver_can_be_configured_started_and_stopped_by_sql(
+    world: World, modern: Installation
+) -> None:
     """Set, started, watched, stopped and forgotten by SQL on a follower; the leader does it."""
     source, cluster = begin(world, modern)
     follower = cluster.followers()[0]

@@ -65,7 +65,7 @@ def assert_mostly_steady(
     wait_for(is_steady, what="a round on the steady path", seconds=120, explain=lambda: rounds[-5:])
 
 
-def test_commit_fast_path_is_used_with_encryption_tls_a_named_channel_and_a_dead_member(
+def test_commit_fast_path_is_used_with_encryption_tls_channels_and_a_member_down(
     world: World,
 ) -> None:
     """All at once, because any of them alone would keep its step from the steady path."""

@@ -89,7 +89,9 @@ def successor(world: World, facts: dict[str, Any]) -> MySQLServer:
     return source
 
 
-def test_what_was_stored_opens_whole_and_goes_on(world: World, archive: Path) -> None:
+def test_old_data_directory_opens_intact_and_resumes_replication(
+    world: World, archive: Path
+) -> None:
     """Exported, started, pulled on from a new source, and started a second time."""
     stored = Stored.unpack(archive, world.directory / "stored")
     held = stored.facts["sha256"]
@@ -158,7 +160,9 @@ def test_lost_state_database_is_rebuilt_after_a_binlog_purge(world: World, archi
     assert after == {name: digest for name, digest in held.items() if name != first}
 
 
-def test_a_stored_archive_verifies_is_served_and_is_restored(world: World, operated: Path) -> None:
+def test_archive_from_an_earlier_version_can_be_verified_served_and_restored(
+    world: World, operated: Path
+) -> None:
     """With the file that the log has purged, and the pieces of the open file."""
     stored = Stored.unpack(operated, world.directory / "stored")
     place = stored.directory / "archive"

@@ -67,9 +67,7 @@ def waiting(source, cluster, connection, statement):
         running.result()
 
 
-def test_pre_opened_source_connection_reads_the_same_variables_as_a_new_connection(
-    world, installation
-):
+def test_spare_source_connection_reads_the_same_variables_as_a_new_connection(world, installation):
     """Also of settings that have changed since it logged in."""
     source = world.server(installation, "source", server_id=1)
 
@@ -96,7 +94,7 @@ def test_pre_opened_source_connection_reads_the_same_variables_as_a_new_connecti
 
 
 @pytest.mark.parametrize("names", [new_names, old_names], ids=["mysql", "mariadb"])
-def test_commits_go_on_without_a_new_login(world, names):
+def test_commits_continue_after_a_leader_change_without_a_new_source_login(world, names):
     spelling = names()
     source = world.server(
         spelling.installation, "source", server_id=1, extra=spelling.source_settings

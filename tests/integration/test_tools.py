@@ -261,7 +261,7 @@ def test_gh_ost_throttles_on_lag_of_full_and_filtered_replicas(world: World, fla
     assert filtered.execute("SHOW TABLES FROM shop") == (("orders",),)
 
 
-def test_only_replicas_get_the_heartbeats_of_their_tables(
+def test_gh_ost_heartbeat_tables_are_sent_only_to_filtered_replicas(
     world: World, modern: Installation
 ) -> None:
     source, cluster = relayed_shop(world, modern, nodes=1)

@@ -34,7 +34,7 @@ def follow_the_page(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("flavor", ["modern", "mariadb"])
-def test_mistakes_are_undone_or_refused(
+def test_undo_reverts_a_bad_transaction_unless_its_rows_changed_later(
     world: World, flavor: str, request: pytest.FixtureRequest
 ) -> None:
     installation: Installation = request.getfixturevalue(flavor)
@@ -46,7 +46,7 @@ def test_mistakes_are_undone_or_refused(
 
 
 @pytest.mark.thorough
-def test_randomly_generated_batch_jobs_are_undone(world: World, modern: Installation) -> None:
+def test_undo_reverts_randomly_generated_batch_jobs(world: World, modern: Installation) -> None:
     stage = Stage(world, modern)
     for seed in 302, 308, 310:
         assert JobDrill(stage, seed).perform() == UNDONE

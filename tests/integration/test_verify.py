@@ -276,7 +276,7 @@ def test_documented_verify_commands_report_equal_and_differing_rows(world: World
 
 
 @both
-def test_tables_and_columns_must_match_and_the_result_is_recorded(world: World, name: str):
+def test_verify_detects_schema_differences_and_records_the_result(world: World, name: str):
     scene = Comparison(world, name)
     scene.write(*(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY)" for table in ("a", "b")))
     scene.write("CREATE VIEW shop.view AS SELECT RAND()")
@@ -363,7 +363,7 @@ def test_verify_compares_mariadb_system_versioned_rows_and_sequences(world: Worl
     assert set(scene.unequal()) == {"prices", "tickets"}
 
 
-def test_verify_yields_to_ddl_during_a_long_read_and_rereads_swapped_tables(world: World):
+def test_verify_lets_ddl_proceed_during_a_long_read_and_rereads_swapped_tables(world: World):
     scene = Comparison(world, MYSQL_9)
     slow = "SHA2(REPEAT(id, 1000000), 512)"
     scene.write(

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.parametrize("server", [MARIADB, MYSQL_9])
-def test_verify_finds_a_difference_in_a_hot_row_without_false_positives(
+def test_verify_detects_a_difference_in_a_frequently_updated_row_without_false_alarms(
     world: World, server: str
 ) -> None:
     site = Site(world, Versions(server, server))

@@ -120,7 +120,7 @@ def test_log_copy_to_a_new_member_survives_kills_and_repairs_an_index(tmp_path: 
         cluster.wait_equal()
 
 
-def test_new_member_copies_the_log_from_a_near_leader_rather_than_a_distant_follower(
+def test_new_member_copies_the_log_from_a_nearby_leader_instead_of_a_distant_follower(
     tmp_path: Path,
 ) -> None:
     with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:

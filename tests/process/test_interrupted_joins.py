@@ -56,7 +56,7 @@ def test_run_after_an_interrupted_join_does_not_bootstrap_a_second_cluster(
     cluster.wait_equal()
 
 
-def test_refused_join_retry_keeps_the_data_directory_marked_as_joining(
+def test_data_directory_stays_marked_as_joining_when_a_join_retry_is_refused(
     cluster: KingbusCluster,
 ) -> None:
     node = interrupted(cluster, BEFORE_THE_KEY)
@@ -100,7 +100,7 @@ def test_unanswered_join_keeps_the_data_directory_for_a_retry(tmp_path: Path) ->
             node.kill9()
 
 
-def test_admitted_node_completes_its_join_after_the_token_is_deleted(
+def test_accepted_node_finishes_joining_even_if_its_token_is_deleted(
     cluster: KingbusCluster,
 ) -> None:
     """A service repeats the same command at every start."""
@@ -136,7 +136,7 @@ def test_storage_repair_refuses_a_data_directory_without_a_raft_log(
     assert str(node.data_dir / "state") in refused(node, via=via, learner=True)
 
 
-def test_partial_state_database_left_by_a_refused_join_is_rebuilt_at_the_next_start(
+def test_state_database_left_incomplete_by_a_refused_join_is_rebuilt_at_startup(
     cluster: KingbusCluster,
 ) -> None:
     """A node that is killed while it cleans up after a refusal leaves one."""

@@ -304,7 +304,7 @@ def test_founding_voter_that_lost_its_raft_log_refuses_to_start(tmp_path: Path) 
         cluster.leader()
 
 
-def test_an_original_voter_that_lost_its_log_exits_when_its_peers_start(tmp_path: Path) -> None:
+def test_founding_voter_with_a_lost_raft_log_exits_once_its_peers_start(tmp_path: Path) -> None:
     """When nobody was up to tell it, the log does; then and whenever it is started again."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, other = cluster.followers()
@@ -371,7 +371,7 @@ main()
 @pytest.mark.parametrize(
     ("command", "clean"), [("run", True), ("join", True), ("config check", False)]
 )
-def test_a_signal_during_python_imports_exits_cleanly_only_for_node_commands(
+def test_signal_during_python_imports_exits_cleanly_for_commands_that_run_a_node(
     number: signal.Signals, command: str, clean: bool
 ) -> None:
     """Ends what runs a node with 0; another command dies by it, as commands do."""

@@ -64,7 +64,7 @@ def comes_back(cluster: KingbusCluster, node: KingbusNode, member_id: str, **how
 
 
 @pytest.mark.thorough
-def test_a_node_with_a_shared_configuration_rejoins_after_member_replace(tmp_path: Path) -> None:
+def test_node_using_a_shared_config_file_rejoins_after_member_replacement(tmp_path: Path) -> None:
     """Refused before the command, a voter with a new id after it, with its listener and users."""
     with KingbusCluster(tmp_path, settings=SMALL) as cluster:
         node, password = cluster.nodes[0], tmp_path / "password"
@@ -107,7 +107,7 @@ def test_a_node_with_a_shared_configuration_rejoins_after_member_replace(tmp_pat
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("order", ["started-first", "replaced-first", "restarted-alone"])
-def test_start_attempt_while_peers_were_down_does_not_block_member_replacement(
+def test_member_can_be_replaced_after_its_new_node_was_started_while_peers_were_down(
     tmp_path: Path, order: str
 ) -> None:
     """It began a log under the old id. Nobody has to delete that."""

@@ -89,7 +89,7 @@ def test_a_refused_restore_creates_no_files(tmp_path: Path, place: Path) -> None
         assert not node.data_dir.exists()
 
 
-def test_restored_cluster_counts_as_a_test_restore_if_its_archive_location_differs(
+def test_restore_with_a_different_archive_location_is_treated_as_a_test_restore(
     tmp_path: Path,
 ) -> None:
     """A successor whose archive moves later stays one."""

@@ -127,7 +127,7 @@ def test_node_joins_with_a_token_and_receives_the_cluster_key(
     assert guarded.command("member", "remove", "n3")[0] == 0
 
 
-def test_a_new_machine_replaces_a_token_joined_member_and_fetches_the_cluster_key(
+def test_replacement_for_a_member_that_joined_by_token_fetches_the_cluster_key(
     guarded: Guarded, tmp_path: Path
 ) -> None:
     """Added by its name alone, it asks the members for the cluster key."""

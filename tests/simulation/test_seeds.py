@@ -25,7 +25,9 @@ def check(runner: ProcessPoolExecutor, seeds: range) -> None:
 
 @pytest.mark.parametrize("block", blocks(2, FIXED_BLOCKS - 2))
 @pytest.mark.process
-def test_fixed_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: int) -> None:
+def test_raft_simulation_with_fixed_seeds_violates_no_invariant(
+    runner: ProcessPoolExecutor, block: int
+) -> None:
     """No event breaks an invariant, and without faults the cluster gets everything done."""
     check(runner, range(block * BLOCK, (block + 1) * BLOCK))
 
@@ -33,7 +35,9 @@ def test_fixed_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: in
 @pytest.mark.parametrize("block", range(FRESH_BLOCKS))
 @pytest.mark.thorough
 @pytest.mark.process
-def test_random_seeds_violate_no_invariant(runner: ProcessPoolExecutor, block: int) -> None:
+def test_raft_simulation_with_random_seeds_violates_no_invariant(
+    runner: ProcessPoolExecutor, block: int
+) -> None:
     """The same for seeds that nobody has seen; a failure names its seed."""
     first = random.SystemRandom().randrange(10**9, 10**12)
     check(runner, range(first, first + BLOCK))

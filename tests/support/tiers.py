@@ -8,58 +8,78 @@ from pathlib import Path
 
 PROMISES = {
     "nothing acknowledged is lost": (
-        "test_semi_sync.py::test_what_returned_is_in_the_relay_when_source_and_leader_die[mariadb]",
+        "test_semi_sync.py::test_acknowledged_commits_survive_killing_both_source_and_leader[mariadb]",
     ),
     "the source's transactions, once and in order": (
-        "test_end_to_end.py::test_leader_killed_under_load[mysql-9]",
+        "test_end_to_end.py::test_replicas_match_the_source_after_the_leader_is_killed_under_load[mysql-9]",
     ),
     "no half transaction": (
-        "test_half_transactions.py::test_leader_dies_inside_a_transaction[mysql-9-4]",
+        "test_half_transactions.py::test_transaction_is_delivered_once_if_the_leader_dies_while_receiving_it[mysql-9-4]",
     ),
     "no silent gap or divergence": (
-        "test_source_failover.py::test_a_gap_is_named_accepted_and_told_to_replicas",
+        "test_source_failover.py::test_accepted_gtid_gap_gives_error_1236_to_replicas_that_lack_it",
     ),
     "OK only on evidence, and advice that works": (
-        "test_doctor.py::test_a_password_and_an_applier",
+        "test_doctor.py::test_doctor_reports_wrong_passwords_and_a_replica_that_cannot_apply",
     ),
     "a minority never takes the database down": (
-        "test_takeover.py::test_commits_go_on_without_a_new_login[mysql]",
+        "test_takeover.py::test_commits_continue_after_a_leader_change_without_a_new_source_login[mysql]",
     ),
     "what was stored opens whole": (
         *(
-            f"test_stored_directories.py::test_what_was_stored_opens_whole_and_goes_on[{each}]"
+            f"test_stored_directories.py::test_old_data_directory_opens_intact_and_resumes_replication[{each}]"
             for each in ("083203a-plain", "a126137a-sealed", "53524b8a-mariadb", "a711cab7-sealed")
         ),
-        "test_stored_directories.py::test_a_stored_archive_verifies_is_served_and_is_restored",
+        "test_stored_directories.py::test_archive_from_an_earlier_version_can_be_verified_served_and_restored",
     ),
 }
 
 CHAPTERS = {
-    "archive": ("test_archive.py::test_a_directory_and_a_store_that_is_away",),
+    "archive": ("test_archive.py::test_replica_resumes_after_an_archive_directory_outage",),
     "automatic-failover": (
-        "test_guard.py::test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies",
+        "test_guard.py::test_failover_and_rejoin_complete_although_a_guard_dies_midway",
     ),
-    "cdc": ("test_pass_through.py::test_a_chunk_is_bracketed_by_the_sources_positions[modern]",),
-    "checklist": ("test_doctor.py::test_a_password_and_an_applier",),
-    "get-started": ("test_operating.py::test_one_node_without_a_configuration_file",),
-    "incident": ("test_semi_sync_command.py::test_a_full_source_is_freed_without_any_credentials",),
-    "interfaces": ("test_sql.py::test_receiver_at_a_prompt",),
+    "cdc": (
+        "test_pass_through.py::test_cdc_snapshot_gets_the_sources_binlog_position_while_the_relay_lags[modern]",
+    ),
+    "checklist": (
+        "test_doctor.py::test_doctor_reports_wrong_passwords_and_a_replica_that_cannot_apply",
+    ),
+    "get-started": ("test_operating.py::test_single_node_relays_binlogs_without_a_config_file",),
+    "incident": (
+        "test_semi_sync_command.py::test_semi_sync_off_unblocks_the_source_without_relay_credentials",
+    ),
+    "interfaces": ("test_sql.py::test_receiver_can_be_configured_started_and_stopped_by_sql",),
     "making-replicas": (
-        "test_seed.py::test_a_direct_replica_is_added_and_an_empty_server_seeded[mysql-9]",
+        "test_seed.py::test_existing_replica_can_be_adopted_and_an_empty_server_seeded[mysql-9]",
     ),
-    "members": ("test_end_to_end.py::test_fourth_node_joins_serves_and_leaves[mysql-9]",),
-    "monitoring": ("test_events.py::test_what_happens_is_told",),
-    "promotion": ("test_promotion.py::test_direct_replicas_take_over[mariadb]",),
+    "members": (
+        "test_end_to_end.py::test_fourth_node_joins_serves_binlogs_and_stops_when_removed[mysql-9]",
+    ),
+    "monitoring": (
+        "test_events.py::test_member_failures_and_leader_changes_appear_in_the_event_log",
+    ),
+    "promotion": (
+        "test_promotion.py::test_replica_attached_directly_to_the_source_can_be_promoted[mariadb]",
+    ),
     "repairing-history": (
-        "test_source_failover.py::test_a_gap_is_named_accepted_and_told_to_replicas",
+        "test_source_failover.py::test_accepted_gtid_gap_gives_error_1236_to_replicas_that_lack_it",
     ),
-    "replicas": ("test_filtered_dumps.py::test_a_replica_keeps_its_place_and_gets_past_a_refusal",),
-    "security": ("test_users.py::test_a_new_user_of_the_listener_locks_nobody_out",),
-    "sources": ("test_semi_sync.py::test_who_acknowledged_what_is_shown_both_ways[mariadb]",),
-    "tools": ("test_tools.py::test_only_replicas_get_the_heartbeats_of_their_tables",),
-    "undo-and-restore": ("test_undo_drills.py::test_mistakes_are_undone_or_refused[mariadb]",),
+    "replicas": (
+        "test_filtered_dumps.py::test_filtered_replica_resumes_after_an_unfilterable_transaction",
+    ),
+    "security": (
+        "test_users.py::test_changing_the_listener_user_keeps_the_old_user_until_it_is_dropped",
+    ),
+    "sources": (
+        "test_semi_sync.py::test_semi_sync_status_is_shown_for_source_relay_and_replica[mariadb]",
+    ),
+    "tools": ("test_tools.py::test_gh_ost_heartbeat_tables_are_sent_only_to_filtered_replicas",),
+    "undo-and-restore": (
+        "test_undo_drills.py::test_undo_reverts_a_bad_transaction_unless_its_rows_changed_later[mariadb]",
+    ),
     "verify": (
-        "test_verify.py::test_tables_and_columns_must_match_and_the_result_is_recorded[mariadb]",
+        "test_verify.py::test_verify_detects_schema_differences_and_records_the_result[mariadb]",
     ),
 }
 

@@ -8,7 +8,7 @@ from kingbus.beat import next_aligned_time
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 1.0])
-def test_polls_started_at_different_times_wake_together_and_keep_their_period(seconds):
+def test_periodic_polls_started_at_different_times_wake_together(seconds):
     woken = {0.2: [], 0.7: []}
 
     async def poll(part):

@@ -16,7 +16,7 @@ def describe(name: str, *version: int) -> Installation:
 VERSIONS = (describe(MYSQL_9, 9, 7, 0), describe(MYSQL_57, 5, 7, 20), describe(MARIADB, 10, 11, 0))
 
 
-def test_untouched_defaults_configuration_drops_tuning_options_but_keeps_gtid_mode(
+def test_default_mysql_test_configuration_drops_tuning_options_but_keeps_gtid_mode(
     tmp_path: Path,
 ) -> None:
     tidy = ["gtid_mode=ON", "skip_replica_start=ON", "relay_log_recovery=ON", "sync_binlog=0"]
@@ -27,7 +27,7 @@ def test_untouched_defaults_configuration_drops_tuning_options_but_keeps_gtid_mo
     assert lines == ["gtid_mode=ON", "autocommit=0"]
 
 
-def test_random_mysql_configurations_use_every_catalogue_option_without_conflicts() -> None:
+def test_random_mysql_test_configurations_cover_every_option_without_conflicts() -> None:
     seen = set()
     for installation in VERSIONS:
         for seed in range(200):
@@ -42,6 +42,6 @@ def test_random_mysql_configurations_use_every_catalogue_option_without_conflict
     assert seen == set(catalogue.ENTRIES)
 
 
-def test_unknown_catalogue_entry_error_lists_the_known_names() -> None:
+def test_unknown_mysql_test_configuration_error_lists_the_known_names() -> None:
     with pytest.raises(ValueError, match=r"no entry 'ansi'.*ansi-mode"):
         catalogue.named("ansi")

@@ -30,7 +30,7 @@ def run(*words: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-def test_drill_counts_a_crashing_seed_as_a_violation_and_runs_the_other_seeds() -> None:
+def test_fault_injection_loop_counts_a_crashing_seed_as_a_failure_and_continues() -> None:
     answer = run("-c", DRILL, "--first", "3", "--seeds", "4", "--jobs", "2")
 
     *_, totals, repeat, last = answer.stdout.splitlines()
@@ -39,7 +39,7 @@ def test_drill_counts_a_crashing_seed_as_a_violation_and_runs_the_other_seeds() 
     assert (last, answer.returncode) == ("4 seeds, 2 violations", 1)
 
 
-def test_drill_script_runs_the_named_drill_with_the_given_seed() -> None:
+def test_fault_injection_script_runs_the_named_scenario_with_the_given_seed() -> None:
     answer = run("scripts/drill", "simulate", "--seed", "17", "--seed", "17")
 
     assert "digest" in answer.stdout, answer.stderr

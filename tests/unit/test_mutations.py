@@ -18,7 +18,7 @@ def test_every_mutation_still_applies_to_the_source_code(defect):
 
 
 @pytest.mark.parametrize("text", ["nothing of it", "a = 1\na = 1\n"])
-def test_a_mutation_whose_text_is_missing_or_duplicated_is_a_drift_error(tmp_path, text):
+def test_mutation_whose_target_text_is_missing_or_duplicated_raises(tmp_path, text):
     """Neither a text that is gone nor one that is there twice counts, and no file changes."""
     (tmp_path / "module.py").write_text(text)
     edit = Edit(file="module.py", find="a = 1", replace="a = 2")

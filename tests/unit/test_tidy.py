@@ -63,7 +63,7 @@ def test_import_cycle_between_subpackages_is_refused(tidy):
     assert found.startswith("kingbus/admin: a circle of imports")
 
 
-def test_text_and_lists_are_not_multiplied_by_a_boolean(tidy):
+def test_lint_rejects_multiplying_a_string_or_list_by_a_boolean(tidy):
     refused = ["'s' * (count != 1)", "bool(name) * [name]", "f'{why}' * self.is_lost"]
     allowed = ["' ' * width", "sizes * (types == 2)"]
     assert list(tidy.boolean_products(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
@@ -99,7 +99,7 @@ def test_the_core_of_raft_needs_only_the_standard_library():
     assert run.stdout.split() == []
 
 
-def test_test_modules_and_conftests_are_not_imported():
+def test_lint_rejects_importing_test_modules_and_conftests():
     """What tests share belongs in tests/support."""
     imports = re.compile(r"(?m)^ *(?:from (?:tests|\.)\S* import (?:\([^)]*\)|.*)|import tests.*)")
     found = [

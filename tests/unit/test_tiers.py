@@ -4,11 +4,11 @@ from tests.support import tiers
 from tests.support.installations import REPOSITORY
 
 
-def test_each_documentation_chapter_has_a_test_in_the_core_tier():
+def test_each_documentation_chapter_has_a_test_in_the_default_suite():
     assert set(tiers.CHAPTERS) == {page.stem for page in REPOSITORY.glob("docs/operating/*.md")}
 
 
-def test_every_test_listed_in_the_core_tier_exists_and_is_collected(request):
+def test_every_test_listed_in_the_default_suite_exists_and_is_collected(request):
     ids = [item.nodeid for item in request.session.items]
     has_all = request.config.getoption("--tier") == "core" and not request.config.option.keyword
     for test in tiers.CORE:

@@ -21,7 +21,7 @@ def test_relay_replies_match_packets_captured_from_real_servers(
     assert report.packets == sum(line.kind == "server" for line in due.lines), "all compared"
 
 
-def test_captured_server_sequence_ids_follow_the_replay_numbering_rule(
+def test_packet_captures_use_the_sequence_ids_that_the_replay_expects(
     captures: Captures, dialog: str
 ) -> None:
     """So that a relay's numbers may be held against the rule where a difference moves them."""

@@ -94,7 +94,7 @@ def test_binlog_incident_event_stays_in_status_across_restarts_until_cleared(
 
 
 @drills("ahead")
-def test_a_standby_following_an_unknown_primary_is_reported_and_fixed_by_failover(
+def test_standby_replicating_from_an_unknown_primary_is_reported_and_fixed_by_failover(
     world: World, modern: Installation
 ) -> None:
     old = primary(world, modern)
@@ -228,7 +228,7 @@ def test_source_rolled_back_to_an_old_backup_is_reported_and_fixed_by_failover(
 
 
 @drills("history-differs", "abandoned")
-def test_accept_gap_resumes_replication_from_a_source_rolled_back_to_an_old_backup(
+def test_accepting_the_gtid_gap_resumes_replication_from_a_source_restored_from_backup(
     world: World,
 ) -> None:
     """Later a standby is promoted that still has what the source lost."""

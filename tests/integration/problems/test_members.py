@@ -156,7 +156,7 @@ def test_storage_recover_restores_service_after_permanent_quorum_loss(world: Wor
 
 @pytest.mark.thorough
 @drills("no-redundancy")
-def test_two_voters_and_a_learner_cause_a_no_redundancy_warning_with_a_working_fix(
+def test_cluster_with_only_two_voters_gets_a_no_redundancy_warning(
     world: World,
 ) -> None:
     cluster = world.cluster(count=2)

@@ -114,7 +114,7 @@ def test_doctor_reports_a_replica_that_does_not_apply_with_a_working_fix(
 
 
 @drills("replica-cut-off-soon", "replica-cut-off")
-def test_status_warns_before_and_after_the_relay_purges_binlogs_a_replica_needs(
+def test_status_warns_before_and_after_purging_binlogs_that_a_replica_needs(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1, extra=("max_binlog_size=2M",))

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.thorough
 
 
 @drills("reserve-small", "reserve-full")
-def test_binlog_larger_than_reserve_data_size_is_reported_until_the_limit_is_raised(
+def test_binlog_larger_than_the_disk_quota_is_reported_until_the_quota_is_raised(
     world: World, modern: Installation
 ) -> None:
     source = world.server(modern, "source", server_id=1, extra=CHURN_SETTINGS)

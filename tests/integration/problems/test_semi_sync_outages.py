@@ -71,7 +71,7 @@ def requests(source: MySQLServer) -> Iterator[list[int]]:
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_relay_reconnects_when_semi_sync_waiters_exhaust_source_max_connections(
+def test_relay_reconnects_when_blocked_commits_exhaust_the_sources_max_connections(
     world: World, name: str
 ) -> None:
     """A firewall resets all of the relay's connections, including the spare ones."""

@@ -83,7 +83,7 @@ def test_leader_flags_crashed_or_filtered_replicas_as_possibly_missing_data(
 
 @drills("source-suspect")
 @pytest.mark.parametrize("flavor", FLAVORS)
-def test_a_guard_makes_a_crashed_non_durable_source_writable_only_on_request(
+def test_guard_keeps_a_crashed_source_with_unsafe_flush_settings_read_only(
     world: World, flavor: str
 ):
     estate = Estate(world, FLAVORS[flavor](), nodes=1)

@@ -149,7 +149,7 @@ def test_semi_sync_can_be_disabled_while_the_raft_leader_steps_down(world: World
 
 
 @drills("takeover-unready")
-def test_status_reports_voters_that_could_not_log_in_to_the_source_as_the_next_leader(
+def test_status_reports_voters_that_cannot_log_in_to_the_source(
     world: World,
 ) -> None:
     """The account has too few connections, and then only a role."""

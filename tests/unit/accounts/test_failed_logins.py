@@ -31,7 +31,7 @@ def test_failed_login_delay_applies_only_to_the_offending_client_address(
     assert logins.record_success_get_delay(same) == 0
 
 
-def test_failed_login_counts_as_a_repeat_only_for_the_same_host_user_and_process() -> None:
+def test_failed_login_is_a_retry_only_if_host_user_and_client_process_match() -> None:
     logins = FailedLogins()
     logins.remember_refused_process("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
     assert logins.repeats_refused_login("10.0.0.1", "dba", "pt-heartbeat 7", now=1)

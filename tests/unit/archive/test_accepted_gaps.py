@@ -86,7 +86,9 @@ async def dump(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
         yield node.dump
 
 
-async def test_replicas_get_what_comes_before_and_cross_only_with_the_set(dump: Dump) -> None:
+async def test_dump_stops_at_an_accepted_gap_unless_the_replica_has_the_missing_gtids(
+    dump: Dump,
+) -> None:
     for request, before in (
         (by_gtid(), [1, 2, 3, 4]),
         (by_gtid("a:1-3:7-9"), [4]),
@@ -146,7 +148,7 @@ def go_on_with(node: RelayNode, file: MariaDBFile) -> None:
         node.commit(encode(Command(event_batch=batch.meta), batch.packets))
 
 
-async def test_mariadb_dump_passes_an_accepted_gap_only_if_it_starts_at_the_gaps_end() -> None:
+async def test_mariadb_dump_must_start_after_an_accepted_gap_to_get_later_events() -> None:
     node = holding(MariaDBFile().begin().insert(1).insert(2))
     missing = GtidSet.parse("0-1-3..4")
     accept(node, missing)
@@ -224,7 +226,7 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 
-async def test_purge_of_older_events_keeps_a_gtid_gap_accepted_later_in_gtid_purged() -> None:
+async def test_accepted_gap_stays_in_gtid_purged_when_older_binlogs_are_purged() -> None:
     node = before_gap()
     description = file_with(2, "a:1-2").events[0].data
     node.command(Command(purge=Purge(description=description, mark=True)))
@@ -238,7 +240,7 @@ async def test_purge_of_older_events_keeps_a_gtid_gap_accepted_later_in_gtid_pur
 
 
 @pytest.mark.parametrize("where", ["log", "archive", "nowhere"])
-async def test_transactions_discarded_at_failover_are_neither_sent_to_nor_required_of_replicas(
+async def test_transactions_discarded_at_failover_are_not_sent_to_or_required_of_replicas(
     where: str,
 ) -> None:
     archive = ArchivedNode(with_stray())
@@ -289,7 +291,7 @@ async def test_transaction_discarded_at_failover_is_not_served_after_an_archive_
     restored.close()
 
 
-async def test_recovery_includes_a_discarded_transaction_only_if_it_targets_the_old_source() -> (
+async def test_recovery_includes_discarded_transactions_only_when_targeting_the_old_source() -> (
     None
 ):
     node = with_stray()

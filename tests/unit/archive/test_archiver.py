@@ -151,7 +151,7 @@ async def test_an_existing_object_with_different_content_is_never_replaced(is_lo
     assert not node.store.names("catalogue/")
 
 
-async def test_already_uploaded_binlog_missing_from_the_catalogue_is_indexed_without_reupload() -> (
+async def test_binlog_uploaded_but_not_in_the_catalogue_is_indexed_without_a_second_upload() -> (
     None
 ):
     """A crash between the two leaves it so; a longer one is another."""
@@ -229,7 +229,7 @@ async def is_overtaken(calls: int, compression: str) -> bool:
 
 
 @pytest.mark.parametrize("compression", ["none", "zstd"])
-async def test_archiver_overtaken_by_a_new_leader_reports_no_false_conflict(
+async def test_deposed_leaders_archiver_reports_no_conflict_with_the_new_leaders_uploads(
     compression: str,
 ) -> None:
     calls = 0

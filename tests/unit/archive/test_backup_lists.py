@@ -62,7 +62,7 @@ async def test_archive_restore_recovers_the_list_of_filtered_replicas(tmp_path: 
     assert restored.relay.state.choice == SourceChoice(number=1, filtered=filtered)
 
 
-async def test_restore_plan_marks_filtered_replicas_unknown_only_if_the_list_is_damaged() -> None:
+async def test_restore_reports_filtered_replicas_as_unknown_only_if_their_list_is_corrupt() -> None:
     kept = await kept_archive()
     assert planned(kept).filtered_replicas == ()  # as version 0.2.0 leaves it
     kept.node.store.put("backups/0000000001.json", b"damaged")
@@ -124,7 +124,7 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     assert set(planned(kept).backups) == {"monthly"}
 
 
-async def test_retention_deletes_no_file_while_the_unknown_backups_marker_exists() -> None:
+async def test_archive_retention_deletes_nothing_while_the_backup_list_is_unknown() -> None:
     kept = await kept_archive()
     note(kept, UNKNOWN_BACKUPS_NAME)
     await kept.keeper.step()
@@ -134,7 +134,7 @@ async def test_retention_deletes_no_file_while_the_unknown_backups_marker_exists
     assert kept.left() == (3, 5)
 
 
-async def test_backup_list_written_late_by_the_former_leader_is_replaced(
+async def test_stale_backup_list_uploaded_by_a_former_leader_is_overwritten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     kept = await kept_archive()
@@ -157,7 +157,7 @@ async def test_backup_list_written_late_by_the_former_leader_is_replaced(
     assert set(planned(kept).backups) == {"monthly"}
 
 
-async def test_backup_list_of_another_cluster_raises_conflict_error_and_blocks_deletion() -> None:
+async def test_backup_list_from_another_cluster_blocks_archive_deletions() -> None:
     kept = await kept_archive()
     foreign = BackupList(backups={}, writer_cluster_identity=7, all_members_update_list=True)
     kept.node.store.put("backups/0000000001.json", foreign.encode())

@@ -43,7 +43,7 @@ busy = st.lists(
 
 @given(actions=busy, data=st.data(), size=st.sampled_from([200, 1000, 1 << 22]))
 @settings(max_examples=150, deadline=None)
-def test_a_dump_is_the_same_with_and_without_the_files(
+def test_dump_from_the_archive_equals_the_dump_before_the_purge(
     actions: list[tuple[str, object]], data: st.DataObject, size: int
 ) -> None:
     """For any log, however much of it is purged, and any place to begin: the same events, the
@@ -171,9 +171,7 @@ async def test_an_incomplete_store_listing_does_not_remove_archived_files(
     assert len(node.dumper.files()) == 3
 
 
-async def test_suddenly_empty_archive_bucket_is_treated_as_an_outage_not_as_deleted_binlogs() -> (
-    None
-):
+async def test_suddenly_empty_archive_bucket_is_treated_as_an_outage() -> None:
     """As a bucket whose disk is not mounted: nobody is told that the files are gone."""
     node, _ = archived(4)
     await node.archive_all()
@@ -338,7 +336,7 @@ async def test_a_purge_at_any_point_of_a_dump_never_duplicates_or_skips_events(
         assert "archive" in replica.refusal.message
 
 
-async def test_dump_overtaken_by_a_purge_gets_error_1105_and_succeeds_on_reconnect() -> None:
+async def test_dump_interrupted_by_a_purge_gets_error_1105_and_succeeds_on_reconnect() -> None:
     """It ends with an error after which a replica comes back."""
     node, _ = archived(count=6)
     await node.archive_all()
@@ -421,6 +419,6 @@ async def test_concurrent_archive_dumps_are_limited() -> None:
         assert (await node.dump(by_gtid())).finished
 
 
-def test_chunk_size_patches_do_not_leak_between_tests() -> None:
+def test_small_chunks_test_helper_restores_the_default_chunk_size() -> None:
     """`small_chunks` changes nothing for good."""
     assert archived_file.CHUNK_BYTES == file_upload.CHUNK_BYTES == 4 << 20

@@ -20,7 +20,7 @@ from kingbus.archive.imports.files import FoundBinlogFile, find_files
         ("", "binlog.000003f"),
     ],
 )
-def test_imported_binlog_name_ends_at_its_sequence_number(name: str, rest: str) -> None:
+def test_imported_binlog_name_is_cut_after_its_numeric_suffix(name: str, rest: str) -> None:
     assert FoundBinlogFile(path=Path(name + rest), display_path="").name == name
 
 

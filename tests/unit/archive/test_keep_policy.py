@@ -123,7 +123,7 @@ async def test_retention_report_names_the_backup_that_blocks_deleting_the_oldest
 
 
 @pytest.mark.parametrize("changes_leader", [False, True])
-async def test_later_deletions_do_not_extend_the_grace_period_of_an_expired_file(
+async def test_grace_period_of_an_expired_binlog_is_not_extended_by_later_deletions(
     autojump_clock: object, changes_leader: bool
 ) -> None:
     """A file is purged every 10 s. Each object stays for its own grace period, and little more."""
@@ -194,7 +194,7 @@ async def test_archive_that_retention_cannot_shrink_to_its_limit_is_reported_wit
     assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
-async def test_retention_deletes_the_catalogue_entry_first_and_the_binlog_after_a_delay(
+async def test_retention_deletes_a_binlog_some_time_after_its_catalogue_entry(
     autojump_clock: object,
 ) -> None:
     """Until all members know that it is gone. Then the rest is served without a gap."""
@@ -259,7 +259,7 @@ async def test_active_recovery_prevents_deletion_of_the_archived_files_it_needs(
     assert kept.left() == (3, 5)
 
 
-async def test_only_the_leader_deletes_orphaned_objects_and_resumes_after_reelection(
+async def test_only_the_current_leader_deletes_orphaned_archive_objects(
     autojump_clock: object,
 ) -> None:
     """The objects of entries that are gone; what it does not know stays."""
@@ -317,7 +317,7 @@ async def test_retention_keeps_a_file_whose_catalogue_entry_is_missing_from_a_li
 
 
 @pytest.mark.parametrize("calls", range(1, 12))
-async def test_a_store_outage_during_deletion_never_leaves_an_entry_without_its_file(
+async def test_interrupted_deletion_never_leaves_a_catalogue_entry_without_its_binlog(
     autojump_clock: object, calls: int
 ) -> None:
     """There is never an entry without its file; in the end the same is left."""

@@ -154,7 +154,7 @@ def check_end(store: MemoryStore, everything: dict[str, bytes], feed: Feed) -> N
 
 @given(happenings=happenings, size=st.sampled_from([100, 1000, 1 << 22]), data=st.data())
 @settings(max_examples=60, deadline=None)
-def test_the_archive_ends_where_the_log_does(
+def test_archive_catches_up_with_the_log_after_random_writes_and_leader_changes(
     happenings: list[tuple[str, object]], size: int, data: st.DataObject
 ) -> None:
     """Whoever leads, whatever the source does, and however small the pieces are."""
@@ -293,7 +293,7 @@ async def test_archiving_a_closed_binlog_replaces_its_partial_uploads(
         assert content(file, store) == FILE_MAGIC + source.bytes()
 
 
-async def test_next_binlog_is_uploaded_in_chunks_before_the_previous_binlog_is_fully_archived(
+async def test_new_binlog_is_uploaded_while_the_previous_binlog_is_still_being_archived(
     autojump_clock: object,
 ) -> None:
     """Archiving a large file may take minutes; its last piece and the next file's come at once, and
@@ -394,7 +394,7 @@ async def test_partially_archived_binlog_is_not_served_to_replicas(
 
 
 @pytest.mark.parametrize("is_archived", [True, False])
-async def test_binlog_purged_while_active_is_archived_only_if_its_start_was_already_uploaded(
+async def test_purged_active_binlog_is_archived_only_if_its_first_chunk_was_uploaded(
     is_archived: bool, autojump_clock: object
 ) -> None:
     """The log may drop the beginning of the open file. If the archive has that, it has the whole
@@ -480,7 +480,7 @@ async def test_two_leaders_uploading_the_same_open_binlog_keep_the_archive_consi
     assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
 
 
-async def test_archive_chunks_of_a_different_binlog_with_the_same_name_raise_conflict_error(
+async def test_archived_chunks_of_a_different_binlog_with_the_same_name_are_a_conflict(
     autojump_clock: object,
 ) -> None:
     """They are named and left as they are, and closed files are archived all the same."""
@@ -496,7 +496,7 @@ async def test_archive_chunks_of_a_different_binlog_with_the_same_name_raise_con
     assert await others.node.archiver.step()
 
 
-async def test_node_behind_the_archive_uploads_nothing_until_it_has_caught_up(
+async def test_lagging_node_uploads_nothing_until_it_catches_up_with_the_archive(
     autojump_clock: object,
 ) -> None:
     """The archive may know more than a survivor of a lost majority; it takes no part in that."""

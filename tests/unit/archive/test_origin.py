@@ -16,7 +16,7 @@ from tests.support.relay_logs import UUID_B
 from tests.support.relay_node import RelayNode
 
 
-async def test_catalogue_entry_records_the_source_server_and_preceding_binlog_names() -> None:
+async def test_catalogue_entry_records_the_source_server_and_earlier_binlog_names() -> None:
     """Of a source that was replaced meanwhile nothing is told, rather than the other one's."""
     node = RelayNode()
     files = files_of(4)
@@ -86,7 +86,7 @@ NAMES = st.lists(
 
 
 @given(NAMES)
-def test_names_come_back_as_they_were(names: list[tuple[str, int]]) -> None:
+def test_binlog_names_round_trip_through_range_encoding(names: list[tuple[str, int]]) -> None:
     """In their order and with their epochs, however they were numbered."""
     assert expand_file_name_ranges(pack_name_runs(names)) == names
     for cut in range(len(names)):

@@ -49,7 +49,9 @@ def content(pieces: BinlogPieceSet) -> list[int]:
 
 
 @given(st.lists(runs(), min_size=1, max_size=4))
-def test_pieces_make_the_beginning_of_a_file(leaders: list[set[BinlogPiece]]) -> None:
+def test_uploaded_chunks_reassemble_the_binlog_up_to_its_last_whole_transaction(
+    leaders: list[set[BinlogPiece]],
+) -> None:
     """Up to the last whole transaction that can be had, each byte once and in order."""
     written = set().union(*leaders)
     pieces = BinlogPieceSet(1, "binlog.000001", written)
@@ -62,7 +64,9 @@ def test_pieces_make_the_beginning_of_a_file(leaders: list[set[BinlogPiece]]) ->
 
 
 @given(st.lists(runs(), min_size=1, max_size=4))
-def test_what_is_superseded_is_not_needed(leaders: list[set[BinlogPiece]]) -> None:
+def test_deleting_superseded_chunks_does_not_change_the_binlog_content(
+    leaders: list[set[BinlogPiece]],
+) -> None:
     pieces = BinlogPieceSet(1, "binlog.000001", set().union(*leaders))
     left = BinlogPieceSet(
         1, "binlog.000001", pieces.all.difference(pieces.list_superseded_pieces())

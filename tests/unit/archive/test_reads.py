@@ -38,7 +38,7 @@ class Members:
         return Reply(await self.handlers[int(target)].handle_call(0, body))
 
 
-def test_archive_store_tracks_recent_reads_of_binlogs_but_not_of_catalogue_entries() -> None:
+def test_archive_tracks_recent_binlog_reads_but_not_catalogue_reads() -> None:
     """Only files: entries are read by everybody."""
     memory, now = MemoryStore(), [0.0]
     memory.objects = {"files/one": b"one", "catalogue/1": b"1"}
@@ -79,7 +79,9 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(
     assert await asking.fetch_files_read_in_cluster() == {"binlog.000003", "binlog.000009"}
 
 
-async def test_malformed_files_in_use_reply_is_treated_as_no_reply(autojump_clock: object) -> None:
+async def test_malformed_list_of_files_in_use_from_a_peer_counts_as_no_reply(
+    autojump_clock: object,
+) -> None:
     members = Members()
     asking = ArchiveReaderTracker(
         store=ReadTrackingStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]

@@ -294,7 +294,7 @@ async def test_restore_includes_the_open_binlog_up_to_its_last_archived_transact
     restored.close()
 
 
-async def test_restore_succeeds_if_the_open_binlog_is_archived_whole_after_planning(
+async def test_restore_succeeds_if_the_active_binlog_is_fully_archived_in_the_meantime(
     tmp_path: Path, autojump_clock: object
 ) -> None:
     """The pieces of the open file are gone when its turn comes, and it is there as a whole."""

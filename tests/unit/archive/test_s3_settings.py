@@ -46,7 +46,7 @@ def test_https_proxy_and_no_proxy_variables_are_respected(
     assert client()._endpoint.http_session._proxy_config.proxy_url_for(ENDPOINT) == used
 
 
-def test_the_manuals_lifecycle_rule_is_valid_and_expires_no_file() -> None:
+def test_documented_s3_lifecycle_rule_is_valid_and_expires_no_binlog() -> None:
     """It has the form that S3 takes, removes delete markers, and expires no file."""
     rules = json.loads(block(text_of("archive"), "In S3", "json", 1))
     call = client().meta.service_model.operation_model("PutBucketLifecycleConfiguration")

@@ -112,7 +112,7 @@ def test_interrupted_multipart_upload_is_resumed(store: Store) -> None:
     assert store.names("files/") == ["files/large"]
 
 
-def test_drop_unfinished_removes_only_old_incomplete_uploads(store: Store) -> None:
+def test_cleanup_removes_only_old_incomplete_uploads(store: Store) -> None:
     """If it is old enough; what is complete stays."""
     store.upload("files/large").put(b"a" * PART)
     store.put("files/one", b"one")

@@ -129,7 +129,7 @@ def only_good(data: bytes) -> bytes:
     return data
 
 
-def test_archive_object_counts_as_corrupt_only_if_two_downloads_return_the_same_bad_data() -> None:
+def test_archived_object_is_reported_corrupt_only_after_two_identical_bad_downloads() -> None:
     """Else the second counts, or it is the transfer that is to blame."""
     assert read_with_retry_on_damage(readings(b"good"), only_good) == b"good"
     assert read_with_retry_on_damage(readings(b"go", b"good"), only_good) == b"good"

@@ -18,7 +18,7 @@ def outcome(descriptor: int, offset: int) -> bytes | int | None:
         return error.errno
 
 
-def test_read_cached_gives_the_same_result_without_rwf_nowait(
+def test_cached_read_returns_the_same_data_when_rwf_nowait_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with Path(__file__).open("rb") as file:

@@ -8,7 +8,9 @@ from kingbus.texts import escape_and_truncate
 
 
 @given(st.text(max_size=40), st.integers(4, 30))
-def test_it_is_printable_and_bounded(text: str, longest: int) -> None:
+def test_escape_and_truncate_returns_printable_text_within_the_length_limit(
+    text: str, longest: int
+) -> None:
     """Whatever it was; what is fine stays as it is."""
     shown = escape_and_truncate(text, longest)
     assert shown.isprintable()
@@ -18,7 +20,7 @@ def test_it_is_printable_and_bounded(text: str, longest: int) -> None:
         assert shown == text
 
 
-def test_plain_escapes_control_characters_and_truncates_long_text() -> None:
+def test_text_sanitizer_escapes_control_characters_and_truncates_long_text() -> None:
     """So that an operator sees who sent them."""
     assert escape_and_truncate("a\x1b[2Jb\udc80\u202e\n") == r"a\x1b[2Jb\udc80\u202e\n"
     assert escape_and_truncate("a\nb\x07", keep="\n") == "a\nb\\x07"

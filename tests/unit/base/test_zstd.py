@@ -72,7 +72,7 @@ def kept_contexts(source: str) -> list[int]:
     return lines
 
 
-def test_no_module_or_object_stores_a_shareable_zstd_context() -> None:
+def test_zstd_contexts_are_never_stored_where_threads_could_share_them() -> None:
     """Whatever keeps a context may be given to a second thread one day."""
     assert kept_contexts("def f(self):\n self.pack = ZstdCompressor().compress") == [2]
     assert kept_contexts("_CONTEXT = zstandard.ZstdDecompressor()") == [1]

@@ -11,7 +11,7 @@ def event(kind, body=b""):
     return struct.pack("<4xB4xI6x", kind, 19 + len(body)) + body
 
 
-def test_truncated_benchmark_output_matches_the_reference_only_if_flagged_as_partial():
+def test_truncated_benchmark_output_is_accepted_only_if_flagged_as_partial():
     whole = Answer(parts=[1, 2, 3])
     assert Answer(parts=[1, 2, 3]).agrees_with(whole)
     assert Answer(parts=[1, 2], is_whole=False).agrees_with(whole)
@@ -19,7 +19,7 @@ def test_truncated_benchmark_output_matches_the_reference_only_if_flagged_as_par
     assert not Answer(parts=[1, 3], is_whole=False).agrees_with(whole)
 
 
-def test_transactions_of_returns_only_transactions_on_the_given_table():
+def test_benchmark_helper_filters_transactions_by_table():
     own, other = event(19, b"\4shop\0\6prices\0"), event(19, b"\4shop\0\7prices2\0")
     first, second, third = (event(33) + maps + event(16) for maps in (own * 2, other, other + own))
     rotate = event(4)

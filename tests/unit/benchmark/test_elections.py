@@ -9,7 +9,7 @@ from scripts.benchmark.resets import reset_one
 from scripts.measurements.elections import distribution
 
 
-def test_reset_one_resets_both_ends_of_a_single_tcp_connection():
+def test_fault_injector_resets_both_ends_of_one_tcp_connection():
     """Another connection to the same server goes on."""
     with (
         socket.create_server(("127.0.0.1", 0)) as server,

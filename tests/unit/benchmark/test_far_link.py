@@ -15,7 +15,7 @@ def way(**changed) -> Way:
 
 
 @given(st.lists(st.floats(0, 1), min_size=1))
-def test_packets_arrive_in_order_each_after_the_delay(moments):
+def test_simulated_link_delivers_packets_in_order_after_the_configured_delay(moments):
     """And not before."""
     moments.sort()
     link = way()

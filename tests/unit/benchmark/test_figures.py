@@ -61,14 +61,14 @@ def test_a_percentile_uses_the_nearest_rank_without_interpolation():
 
 
 @given(st.lists(numbers, min_size=1), st.floats(min_value=0.01, max_value=1.0))
-def test_enough_values_do_not_pass_a_percentile_and_fewer_would_not_be_enough(values, share):
+def test_percentile_matches_its_definition_for_any_values(values, share):
     """Its definition, for any values."""
     found = percentile(values, share)
     assert sum(each <= found for each in values) >= share * len(values) - 1e-9
     assert sum(each < found for each in values) < share * len(values) + 1e-9
 
 
-def test_the_reported_ratio_is_the_median_of_the_ratios_of_each_round():
+def test_benchmark_reports_the_median_of_per_round_ratios():
     """And then its median: that of the seconds, one by the other, would be 0.4 here."""
     series = Series()
     for fetched, pulled in ((1.0, 2.0), (4.0, 5.0), (2.0, 8.0)):
@@ -84,7 +84,9 @@ def test_the_reported_ratio_is_the_median_of_the_ratios_of_each_round():
     ("how", "reads", "expected"),
     [(How.SPEED, 1, [0.5]), (How.SPEED, 10, [5.0]), (How.FACTOR, 1, [2.0]), (How.ADDED, 1, [4.0])],
 )
-def test_benchmark_row_compares_with_its_baseline_by_the_configured_method(how, reads, expected):
+def test_benchmark_result_is_compared_with_its_baseline_by_the_configured_method(
+    how, reads, expected
+):
     """Twice as slow, ten times as much, twice as long, and four more."""
     row = Row(name="it", how=how, reference="other", reads=reads)
     assert against(row, [8.0], [4.0]) == expected
@@ -97,13 +99,13 @@ def test_measurements_without_a_reference_value_have_no_ratio():
         against(row, [1.0, 2.0], [1.0])
 
 
-def test_a_ratio_between_two_runs_with_ten_readers_is_not_multiplied_by_ten():
+def test_throughput_ratio_is_not_scaled_when_both_runs_have_ten_readers():
     """Both sides carry the same bytes."""
     row = catalogue.row_named("mixed", catalogue.DUMP_TO_MANY_TLS)
     assert against(row, [2.0], [3.0]) == [1.5]
 
 
-def test_speed_targets_are_lower_bounds_and_limit_targets_are_upper_bounds():
+def test_throughput_targets_are_minimums_and_resource_targets_are_maximums():
     """At the target itself both are met."""
     speed = Row(name="it", how=How.SPEED, target=0.6)
     limit = Row(name="it", how=How.LIMIT, target=2.0)
@@ -147,7 +149,7 @@ def test_benchmark_can_meet_its_ratio_target_and_still_miss_its_minimum_event_ra
     assert [floor["met"] for floor in row["floors"]] == [False]
 
 
-def test_added_latency_is_the_followers_latency_minus_the_sources():
+def test_added_latency_is_follower_latency_minus_source_latency():
     """In the row's unit, turn by turn."""
     series = Series()
     for at_source, at_follower in ((1.0, 3.5), (2.0, 6.0), (1.0, 3.0)):
@@ -191,7 +193,7 @@ def test_delays_are_computed_only_for_transactions_that_were_sent_and_received()
     assert delays({1: 10.0, 2: 11.0, 3: 12.0}, {3: 12.5, 1: 10.25, 9: 99.0}) == [0.25, 0.5]
 
 
-def test_measured_outage_ends_at_the_first_transaction_sent_after_the_leader_died():
+def test_measured_outage_ends_with_the_first_transaction_sent_after_leader_failure():
     """What was on its way already proves nothing about the new leader."""
     sent = {1: 9.0, 2: 10.05, 3: 10.5, 4: 10.6}
     early = {1: 10.2, 2: 10.3}
@@ -199,14 +201,14 @@ def test_measured_outage_ends_at_the_first_transaction_sent_after_the_leader_die
     assert silence(sent, early | {4: 12.5, 3: 12.0}, killed=10.0, dead=10.1) == 2.0
 
 
-def test_gtid_set_is_reduced_to_the_number_of_its_last_transaction():
+def test_benchmark_extracts_the_last_transaction_number_from_a_gtid_set():
     """One GTID, or a set of one interval."""
     uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
     assert number_of(f"{uuid}:23") == 23
     assert number_of(f"{uuid}:1-4711") == 4711
 
 
-def test_every_reference_and_minimum_rate_names_an_existing_benchmark_row():
+def test_every_baseline_and_minimum_rate_refers_to_an_existing_benchmark():
     """A name that is mistyped would silently drop a target from the report."""
     for part in [*catalogue.PARTS, catalogue.WHOLE_RUN]:
         names = [row.name for row in catalogue.rows_of(part)]

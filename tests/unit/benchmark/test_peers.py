@@ -50,7 +50,7 @@ def test_tmpfs_is_described_as_in_memory_in_the_benchmark_report():
         (["--directory", "/dev/shm"], "where syncs are free"),
     ],
 )
-def test_options_that_would_give_no_valid_figures_are_refused(words, reason, capsys):
+def test_benchmark_refuses_options_that_cannot_give_valid_results(words, reason, capsys):
     with pytest.raises(SystemExit):
         peers.main(argparse.ArgumentParser(), words)
 

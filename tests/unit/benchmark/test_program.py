@@ -96,7 +96,7 @@ def test_help_of_each_benchmark_part_shows_its_method_and_targets(capsys):
     assert 'latency p50 at a follower (ms): compared with "latency p50 at the source"' in shown
 
 
-def test_only_option_runs_each_benchmark_part_once_in_the_given_order():
+def test_only_option_runs_the_selected_benchmarks_once_in_the_given_order():
     """And all of them where none is named."""
     given = program.arguments(["--only", "idle", "--only", "small", "--only", "idle"])
     assert given.only == ["idle", "small"]

@@ -10,7 +10,7 @@ from tests.support.raw_reader import read_to_the_end
 EOF_PACKET = b"\x05\0\0\x07\xfe\0\0\x02\0"
 
 
-def test_a_dump_that_ends_is_read_up_to_its_eof_packet():
+def test_benchmark_reader_reads_a_finite_dump_until_the_eof_packet():
     """Also where the packet itself arrives in pieces."""
     ours, theirs = socket.socketpair()
     with closing(ours), closing(theirs):
@@ -20,7 +20,7 @@ def test_a_dump_that_ends_is_read_up_to_its_eof_packet():
     assert total == 1009
 
 
-def test_reading_an_open_dump_ends_when_it_is_idle_after_the_expected_bytes():
+def test_benchmark_reader_stops_when_a_dump_is_idle_after_the_expected_bytes():
     """Bytes that look like an end do not end it; what follows at once still counts."""
     ours, theirs = socket.socketpair()
     with closing(ours), closing(theirs):

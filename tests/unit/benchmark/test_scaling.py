@@ -82,13 +82,13 @@ def test_measurement_noise_never_makes_the_model_predict_lower_cost_for_more_loa
         pytest.param(Traffic(rate=1000, size=10_000), 0.1, 0, id="leader's network"),
     ],
 )
-def test_scaling_model_derives_replicas_per_node_from_the_tightest_resource_limit(
+def test_scaling_model_limits_replicas_per_node_by_the_scarcest_resource(
     model, traffic, gbit, replicas
 ):
     assert model.replicas_per_node(traffic, gbit=gbit) == replicas
 
 
-def test_a_sample_with_a_low_rate_or_high_latency_does_not_count_as_keeping_up():
+def test_benchmark_sample_with_low_rate_or_high_latency_counts_as_overloaded():
     good = sample(Traffic(rate=1000))
     assert good.keeps_up
     assert not replace(good, rate=900).keeps_up
@@ -114,7 +114,7 @@ def test_throughput_over_a_long_distance_is_limited_by_window_sizes_and_packet_l
     assert len(far_limits(rtt_seconds=0.16, loss=0.0, window_bytes=3e6)) == 2
 
 
-def test_the_time_covered_by_the_cache_is_its_size_divided_by_the_write_rate():
+def test_cache_duration_is_cache_size_divided_by_write_rate():
     assert cached_seconds(cache_gb=16, mb_per_second=10) == 1600
 
 
@@ -141,13 +141,13 @@ def test_rates_percentages_and_durations_are_rounded_for_display():
     ]
 
 
-def test_the_committed_calibration_predicts_two_independent_measurements(figures):
+def test_scaling_model_predicts_two_independent_benchmark_measurements(figures):
     assert checks_table(figures).count("| yes |") == 2
     wrong = [replace(each, server_percent=3 * each.server_percent) for each in figures.checks]
     assert checks_table(replace(figures, checks=wrong)).count("| no |") == 2
 
 
-def test_manual_matches_the_committed_scaling_figures(figures):
+def test_scaling_figures_in_the_manual_match_the_stored_benchmark_results(figures):
     """`scripts/bench scaling --write` rewrites the tables."""
     pages = REFERENCE / "capacity.md", REFERENCE.parent / "benchmark.md"
     text = "".join(page.read_text(encoding="utf-8") for page in pages)

@@ -92,7 +92,7 @@ def test_benchmark_comparison_reports_a_difference_only_if_all_rounds_agree():
     assert row["verdict"] == "too few turns"
 
 
-def test_unpaired_measurements_differ_only_if_their_ranges_do_not_overlap():
+def test_unpaired_benchmark_results_differ_only_if_their_ranges_do_not_overlap():
     """Kills, and runs on different days; the factor is that of the medians."""
     rows = compare(kills(1.0, 1.5, 2.0), kills(1.9, 2.5, 3.0), by_turn=True)
     assert [row["verdict"] for row in rows] == ["no difference seen"] * 2
@@ -102,7 +102,7 @@ def test_unpaired_measurements_differ_only_if_their_ranges_do_not_overlap():
     assert [row["verdict"] for row in rows] == ["better"] * 2
 
 
-def test_reference_measurements_are_omitted_from_a_comparison():
+def test_benchmark_comparison_omits_baseline_measurements():
     """They are the same programs on both sides."""
     rows = compare(results(2.0, 2.0, 2.0), results(2.0, 2.0, 2.0, fetched=9.0), by_turn=True)
     assert [row["measurement"] for row in rows] == ["ingest 1 node"]

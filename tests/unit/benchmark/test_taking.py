@@ -140,13 +140,13 @@ def test_dotted_settings_are_parsed_into_nested_config_sections():
 
 
 @pytest.mark.parametrize("given", [["workers"], ["=2"], ["server.=2"], ["a=1", "a.b=2"]])
-def test_text_that_is_no_setting_is_named(given):
+def test_malformed_setting_is_quoted_in_the_error(given):
     """The one that is wrong stands in the message."""
     with pytest.raises(ValueError, match=repr(given[-1])):
         parse_settings(given)
 
 
-def test_only_runtime_dependencies_decide_whether_two_commits_share_an_environment():
+def test_two_commits_share_a_virtualenv_if_their_runtime_dependencies_match():
     """Order and the tools of development do not."""
     base = '[project]\nname = "x"\ndependencies = ["trio>=0.30", "numpy"]\n'
     same = '[project]\ndependencies = ["numpy", "trio>=0.30"]\n[tool.ruff]\nline-length = 1\n'
@@ -176,7 +176,7 @@ def make_repository(directory):
 
 
 @pytest.mark.process
-def test_a_checked_out_commit_imports_its_own_package_and_is_removed_afterwards(tmp_path):
+def test_benchmark_checkout_imports_its_own_package_and_is_removed_afterwards(tmp_path):
     """Though another one is installed and in the present directory."""
     repository = make_repository(tmp_path / "repository")
     place = tmp_path / "other"
@@ -196,7 +196,7 @@ def test_a_checked_out_commit_imports_its_own_package_and_is_removed_afterwards(
 
 
 @pytest.mark.process
-def test_benchmark_refuses_a_commit_whose_own_package_would_not_be_imported(tmp_path):
+def test_benchmark_refuses_a_checkout_that_would_import_the_wrong_package(tmp_path):
     """Nothing is as misleading as a comparison of a tree with itself."""
     repository = make_repository(tmp_path / "repository")
     git(repository, "mv", "kingbus", "elsewhere")
@@ -223,7 +223,7 @@ def test_benchmark_fails_if_any_binlog_reader_cannot_start_its_dump():
         drain_by_many(port=free_port(), user="replica", password="wrong", count=1)
 
 
-def test_the_longest_event_loop_iteration_is_reported_as_its_histogram_bucket() -> None:
+def test_benchmark_reports_the_longest_event_loop_iteration_by_histogram_bucket() -> None:
     """Only turns since the first look count; one beyond all bounds is infinite."""
     before = {0.01: 5.0, 0.05: 6.0, math.inf: 7.0}
     assert longest(before, {0.01: 9.0, 0.05: 10.0, math.inf: 11.0}) == 0.01

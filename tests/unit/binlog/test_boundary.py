@@ -83,7 +83,7 @@ def expected_of(stream):
 
 
 @given(streams, st.data())
-def test_all_three_ways_find_what_was_built(stream, data):
+def test_all_boundary_detectors_find_the_same_transactions_in_any_batch_split(stream, data):
     """However a stream is cut, lengths, rules and the parser find each transaction as built."""
     codes = np.array([code for piece in stream for code in piece], dtype=np.uint8)
     cuts = data.draw(st.sets(st.integers(0, len(codes)), max_size=5))
@@ -121,7 +121,7 @@ def test_all_three_ways_find_what_was_built(stream, data):
 
 
 @given(st.lists(st.sampled_from(list(C)), min_size=1, max_size=14), st.integers(0, 14))
-def test_the_rules_and_the_parser_refuse_the_same(codes, cut):
+def test_rule_based_splitter_and_boundary_parser_reject_the_same_event_sequences(codes, cut):
     """For any sequence of classes both find the same, or both refuse it.
 
     In a stream with GTIDs a transaction that begins without one counts as refused.

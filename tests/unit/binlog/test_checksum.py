@@ -31,7 +31,9 @@ events = st.lists(st.binary(min_size=4, max_size=80), min_size=1, max_size=20) |
 
 
 @given(events, st.integers(0, 255), st.binary(max_size=9))
-def test_intact_events_are_intact(bodies: list[bytes], first: int, before: bytes) -> None:
+def test_checksum_check_accepts_valid_events_without_modifying_the_buffer(
+    bodies: list[bytes], first: int, before: bytes
+) -> None:
     """Whatever they hold, however long, with whatever sequence numbers; nothing is changed."""
     data, places = run_of(bodies, first, before)
     kept = bytes(data)
@@ -40,7 +42,9 @@ def test_intact_events_are_intact(bodies: list[bytes], first: int, before: bytes
 
 
 @given(events, st.integers(0, 255), st.data())
-def test_a_changed_event_is_noticed(bodies: list[bytes], first: int, draw: st.DataObject) -> None:
+def test_checksum_check_detects_any_changed_byte(
+    bodies: list[bytes], first: int, draw: st.DataObject
+) -> None:
     """One changed byte in an event is enough; nothing else is changed."""
     data, places = run_of(bodies, first, b"")
     broken = draw.draw(st.integers(0, len(places) - 1))

@@ -73,13 +73,13 @@ def one_by_one(made, *, allow_anonymous=False):
 
 
 @given(events())
-def test_tagged_and_untagged_gtids_are_read_the_same_way(made):
+def test_batch_and_single_event_parsers_agree_on_tagged_and_untagged_gtids(made):
     """Lengths and runs are those of each event by itself, in any mixture."""
     assert at_once(made) == one_by_one(made)
 
 
 @given(events(tagged=True))
-def test_real_events_take_the_fast_path(made):
+def test_valid_tagged_gtid_events_use_the_fast_path(made):
     """It is taken wherever there is a tag, as otherwise nothing here would test it."""
     reader, places, stops, types = reader_of(made)
 
@@ -87,7 +87,7 @@ def test_real_events_take_the_fast_path(made):
 
 
 @given(events(), st.data())
-def test_damaged_events_fail_as_in_the_single_event_parser(made, data):
+def test_batch_and_single_event_parsers_agree_on_corrupt_events(made, data):
     """Changed and cut anywhere: the same result, or the same error; never another one."""
     at = data.draw(st.integers(0, len(made) - 1))
     broken = bytearray(made[at])
@@ -109,7 +109,7 @@ def test_truncated_transaction_length_in_a_gtid_event_is_malformed(length):
 
 
 @given(events(), st.sampled_from(["Upper", "9", "a b", "\x7f", "\0"]))
-def test_a_tag_that_can_be_none_is_refused(made, tag):
+def test_gtid_event_with_an_invalid_tag_is_malformed(made, tag):
     """However many there are beside it: what takes them in could not write a set with it."""
     type_, body = BinlogFile("bin.1").gtid_event(A, 1, tag, 0)
     made.append(bytes(4) + bytes((type_,)) + bytes(14) + body)
@@ -120,7 +120,7 @@ def test_a_tag_that_can_be_none_is_refused(made, tag):
 @pytest.mark.parametrize("version", [MODERN, OLD])
 @pytest.mark.parametrize("also", [False, True])
 @given(st.data())
-def test_anonymous_ones_are_taken_where_they_may_be(version, also, data):
+def test_anonymous_gtid_events_are_accepted_only_with_allow_anonymous(version, also, data):
     """All at once where there are no others; with others in between, too."""
     file = BinlogFile("bin.1", version=version)
     made = []

@@ -93,7 +93,7 @@ def test_format_description_of_an_old_server_without_checksums_is_parsed():
     assert artificial.format_description_for_dump(event, from_start=True) == event
 
 
-def test_the_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes():
+def test_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes():
     """log_pos and created become 0 and the CRC is right, byte for byte as a 9.7 server does it."""
     assert (
         artificial.format_description_for_dump(FDE_97_SAME_FROM_START, from_start=False)
@@ -124,7 +124,7 @@ def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers
 
 
 @given(st.integers(4, (1 << 40)), st.text("abc.é", min_size=1, max_size=20), st.booleans())
-def test_heartbeats_and_rotates_round_trip(position, name, crc):
+def test_heartbeat_and_rotate_events_round_trip(position, name, crc):
     """Name and position survive, whole where the event has room for them, with and without CRC."""
     crc_bytes = 4 if crc else 0
     v1 = artificial.heartbeat_v1(name, position, server_id=1, crc=crc)
@@ -198,7 +198,7 @@ def test_sql_text_is_extracted_from_a_query_event():
 
 
 @given(st.sampled_from(list(EventType)), st.binary(max_size=90), st.booleans())
-def test_garbage_bodies_are_refused_with_the_one_error(type_, body, crc):
+def test_decoding_random_event_bodies_raises_only_malformed_event_error(type_, body, crc):
     """A body of any bytes is read or refused with MalformedEventError, never another exception."""
     event = artificial.build_event(type_, body, server_id=1, crc=crc)
     crc_bytes = 4 if crc else 0
@@ -218,7 +218,7 @@ def test_garbage_bodies_are_refused_with_the_one_error(type_, body, crc):
 
 
 @given(st.binary(min_size=1, max_size=200), st.data())
-def test_one_flipped_bit_is_noticed(data, draw):
+def test_event_checksum_detects_any_flipped_bit(data, draw):
     """The residue check fails for every single flipped bit."""
     event = bytearray(append_crc(data))
     assert has_valid_crc(event)
@@ -289,7 +289,7 @@ def query(variables: bytes, schema: bytes = b"shop") -> bytes:
 
 
 @given(st.permutations(_VARIABLES), st.integers(0, len(_VARIABLES)), st.integers(0, 2**64 - 1))
-def test_the_number_of_a_data_definition_is_found(
+def test_ddl_xid_is_parsed_from_query_event_status_variables(
     variables: list[bytes], at: int, xid: int
 ) -> None:
     """Between whatever other variables it stands; and its absence is seen."""
@@ -310,7 +310,7 @@ def test_collation_is_extracted_from_a_query_event() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_unknown_status_variables_do_no_harm(variables: bytes) -> None:
+def test_query_event_with_unknown_status_variables_is_still_parsed(variables: bytes) -> None:
     """Whatever stands there, the schema is right, and nothing is read behind the event."""
     assert QueryHead.decode(query(variables), crc_bytes=0).schema == b"shop"
     assert query_text(query(variables), crc_bytes=0) == b"CREATE TABLE t (a INT)"

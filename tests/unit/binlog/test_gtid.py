@@ -52,7 +52,7 @@ def members(gtids):
 
 
 @given(runs)
-def test_add_keeps_the_members_in_normal_form(pieces):
+def test_gtid_set_add_keeps_intervals_sorted_and_merged(pieces):
     """Adding in any order gives exactly those members, in disjoint intervals that do not touch."""
     gtids, model = build(pieces)
 
@@ -66,7 +66,7 @@ def test_add_keeps_the_members_in_normal_form(pieces):
 
 
 @given(runs, runs)
-def test_algebra_is_that_of_sets(left, right):
+def test_gtid_set_union_subtract_and_intersect_match_python_sets(left, right):
     """Union, subtract, intersect, contains and overlaps agree with Python's sets."""
     one, model_one = build(left)
     two, model_two = build(right)
@@ -84,7 +84,7 @@ def test_algebra_is_that_of_sets(left, right):
 
 
 @given(runs, runs)
-def test_large_sets_are_computed_with_as_small_ones_are(left, right):
+def test_numpy_gtid_set_operations_match_python_sets(left, right):
     """What is done in numpy from some size on has the same results at any size."""
     one, model_one = build(left)
     two, model_two = build(right)
@@ -96,7 +96,7 @@ def test_large_sets_are_computed_with_as_small_ones_are(left, right):
 
 
 @given(st.lists(st.tuples(runs, runs), max_size=6))
-def test_the_text_follows_every_change(steps):
+def test_gtid_set_string_is_current_after_every_modification(steps):
     """A set is written again and again while it grows at its end, in the middle and by others."""
     gtids, model = GtidSet(), set()
     for single, together in steps:
@@ -127,7 +127,7 @@ def test_gtid_set_with_a_thousand_uuids_round_trips():
 
 
 @given(st.lists(st.tuples(st.integers(0, 999), st.integers(1, 30)), max_size=60), runs)
-def test_a_thousand_uuids_are_a_set_like_any_other(pieces, others):
+def test_operations_on_a_gtid_set_with_1000_uuids_match_python_sets(pieces, others):
     """Against sets of a few, in both directions, which is how a dump asks for each batch."""
     many, model = thousand_uuids()
     few, few_model = build(others)
@@ -142,7 +142,7 @@ def test_a_thousand_uuids_are_a_set_like_any_other(pieces, others):
 
 
 @given(runs, st.integers(1, 50), st.integers(0, 8))
-def test_runs_are_asked_for_as_in_the_model(pieces, first, more):
+def test_gtid_set_contains_and_overlaps_range_match_python_sets(pieces, first, more):
     """contains_run, contains_gtid and overlaps_run agree with the model."""
     gtids, model = build(pieces)
     asked = {(B, "tag", number) for number in range(first, first + more + 1)}
@@ -153,7 +153,7 @@ def test_runs_are_asked_for_as_in_the_model(pieces, first, more):
 
 
 @given(runs)
-def test_text_and_binary_forms_round_trip(pieces):
+def test_gtid_set_round_trips_through_text_and_binary_encoding(pieces):
     """What is written is read back the same, and the tagged form is used only with tags."""
     gtids, _ = build(pieces)
 
@@ -165,7 +165,7 @@ def test_text_and_binary_forms_round_trip(pieces):
 
 
 @given(st.binary(max_size=120))
-def test_garbage_is_refused_with_the_one_error(data):
+def test_decoding_random_bytes_raises_only_malformed_gtid_set_error(data):
     """Any bytes are either a set or a MalformedGtidSetError, never another exception."""
     try:
         gtids = GtidSet.decode(data)
@@ -176,7 +176,7 @@ def test_garbage_is_refused_with_the_one_error(data):
 
 
 @given(runs, st.data())
-def test_a_cut_or_longer_encoding_is_refused(pieces, data):
+def test_encoded_gtid_set_with_missing_or_extra_bytes_is_rejected(pieces, data):
     """No proper prefix of an encoding and no encoding with a byte behind it is accepted."""
     encoded = build(pieces)[0].encode()
     cut = data.draw(st.integers(0, len(encoded) - 1))
@@ -287,7 +287,7 @@ def test_invalid_gtid_set_text_is_rejected(text):
     ),
     is_sorted=st.booleans(),
 )
-def test_many_intervals_are_read_as_few_are(numbers, is_sorted):
+def test_bulk_gtid_set_parser_agrees_with_the_regular_parser(numbers, is_sorted):
     """By the run, where it is done, comes the same set; else it is left to what names the fault."""
     if is_sorted:
         numbers.sort(key=lambda each: int("0" + each.partition("-")[0].strip("tag")))
@@ -347,7 +347,7 @@ def test_sets_of_a_hundred_thousand_intervals_stay_usable():
 
 
 @given(st.lists(st.tuples(st.integers(1, 60), st.integers(1, 9)), max_size=30))
-def test_a_server_that_is_named_often_is_joined_once(pieces):
+def test_decoding_a_gtid_set_with_a_repeated_uuid_sorts_its_intervals_only_once(pieces):
     """No server encodes it so, but a client can, in a request of megabytes: not piece by piece."""
     uuid = bytes(range(16))
     encoded = struct.pack("<Q", len(pieces))

@@ -195,7 +195,7 @@ def logs(draw):
 
 @settings(max_examples=150, deadline=None)
 @given(logs(), st.data())
-def test_any_cut_gives_the_same_events_and_true_metas(log, data):
+def test_ingested_events_and_metadata_are_correct_however_the_stream_is_split(log, data):
     """However the bytes arrive, the packets are the source's and each meta tells the truth."""
     files, executed = log
     sent = [event for file in files for event in file.sent_from(4)]
@@ -289,7 +289,7 @@ def crc_of(event, *, crc):
 
 @settings(max_examples=300, deadline=None)
 @given(logs(), st.data())
-def test_a_corrupt_byte_is_never_visible(log, data):
+def test_corrupt_binlog_bytes_are_never_exposed_to_readers(log, data):
     """With checksums a change of any byte stops the stream; what was handed out is the source's."""
     files, _ = log
     if not files[0].crc:
@@ -324,7 +324,7 @@ def test_a_corrupt_byte_is_never_visible(log, data):
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=400), st.integers(0, 3))
-def test_garbage_raises_only_the_streams_errors(garbage, where):
+def test_garbage_in_the_binlog_stream_raises_only_source_error(garbage, where):
     """Any bytes behind a good beginning are waited on or refused with a SourceError."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
     packets = packets_of(file.sent_from(4))[:where]
@@ -358,7 +358,7 @@ def test_open_transaction_is_buffered_until_it_ends_or_the_batch_is_full():
     check_against_relay_state([first, second, third])
 
 
-def test_undersized_event_batch_is_emitted_only_when_the_binlog_stream_is_idle():
+def test_partial_event_batch_is_emitted_only_when_the_binlog_stream_is_idle():
     """Under load batches have about the size asked for; no packet is cut."""
     file = BinlogFile("bin.1").begin()
     for number in range(1, 200):
@@ -458,7 +458,7 @@ def three_transactions(**facts):
 
 
 @pytest.mark.parametrize("crc", [True, False])
-def test_a_resume_by_position_compares_the_resent_transaction_and_stores_it_only_once(crc):
+def test_resuming_by_position_verifies_the_resent_transaction_and_stores_it_once(crc):
     """The last stored transaction is sent again, compared, and not stored twice."""
     file = three_transactions(crc=crc)
     held = ingest(
@@ -522,7 +522,7 @@ def test_resume_detects_that_the_source_lost_the_end_of_its_binlog():
         assert not batches
 
 
-def test_binlog_with_a_known_name_but_another_creation_time_raises_different_file_error():
+def test_binlog_with_a_known_name_but_a_different_creation_time_raises():
     """The time in its FORMAT_DESCRIPTION tells it apart, on resume and when it comes later."""
     file = three_transactions()
     held = ingest(BinlogStreamParser(fresh()), packets_of(file.sent_from(4)))
@@ -783,7 +783,7 @@ def test_a_source_without_gtid_events_is_ingested_by_position_but_refused_in_gti
         assert check_against_relay_state(batches).visible.position == file.position
 
 
-def test_heartbeat_publishes_a_new_header_only_binlog_of_a_source_without_gtids():
+def test_heartbeat_makes_an_empty_binlog_visible_when_the_source_has_no_gtids():
     """Such a file of 5.6 has one event, and a heartbeat shows that no other is on its way."""
     file = BinlogFile("bin.1", version=OLD).format_description()
     sent = [*file.sent_from(4), file.heartbeat(file.position)]

@@ -52,7 +52,7 @@ def gtids(text):
 
 
 @given(st.lists(st.tuples(SERVERS, NUMBERS, NUMBERS)))
-def test_sets_of_mariadb_survive_text_and_bytes(parts):
+def test_mariadb_gtid_sets_round_trip_through_text_and_binary_encoding(parts):
     """With holes, and with numbers that do not begin at 1."""
     made = GtidSet()
     for (domain, server), one, other in parts:
@@ -62,7 +62,7 @@ def test_sets_of_mariadb_survive_text_and_bytes(parts):
 
 
 @given(st.dictionaries(st.integers(0, 3), st.tuples(st.integers(1, 3), NUMBERS)))
-def test_a_position_is_the_end_of_each_domain(last):
+def test_mariadb_gtid_position_holds_the_last_gtid_of_each_domain(last):
     """As text, and as the end of a set, whoever of the domain's servers wrote the rest of it."""
     position = MariadbGtidPosition(last)
     assert MariadbGtidPosition.parse(str(position)) == position
@@ -272,7 +272,7 @@ def padded(*sizes, gtids_before=None):
 
 
 @pytest.mark.parametrize("length_max", [0xFFFFFF, 300])
-def test_same_named_binlog_of_another_server_is_never_appended_to_the_stored_binlog(length_max):
+def test_binlog_of_another_server_with_the_same_file_name_is_never_appended(length_max):
     """Its name and start time are equal. Wherever its next transaction lies, before the stored end,
     exactly up to it, across it or after it, none of it is left out or joined to the held file."""
     held = padded(40, 900)
@@ -291,7 +291,7 @@ def test_same_named_binlog_of_another_server_is_never_appended_to_the_stored_bin
     assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
 
 
-def test_same_named_binlog_of_another_server_is_detected_by_header_length_or_content():
+def test_binlog_of_another_server_with_the_same_file_name_is_detected():
     """It begins after other GTIDs, is closed earlier, or has no event where the relay asks."""
     point = resumed(padded(40, 900))
     other_head = padded(40, 900, gtids_before=gtids("7-1-1"))
@@ -307,7 +307,7 @@ def test_same_named_binlog_of_another_server_is_detected_by_header_length_or_con
         ingest(point, [*head, event[2:]])
 
 
-def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
+def test_mariadb_gtid_dump_that_starts_mid_file_records_the_skipped_range_as_a_gap():
     """MariaDB tells the end of what it skips by an artificial GTID_LIST."""
     file = some_of_everything()
     skipped = next(e.start for e in file.events if e.gtid is not None and e.gtid[2] == 4)
@@ -344,7 +344,9 @@ def test_gtid_dump_starting_mid_file_records_a_gap_and_resumes_by_gtid():
     cuts=st.tuples(*[st.integers(0, 12)] * 3),
     piece=st.sampled_from([60, 700, 1 << 20]),
 )
-def test_a_start_between_domains_takes_what_each_lacks(domains, cuts, piece):
+def test_dump_from_any_multi_domain_gtid_position_is_stored_and_can_be_resumed(
+    domains, cuts, piece
+):
     """Wherever each domain begins: what the source sends is all there, what it left out is a gap,
     and a session that goes on from there finds its place."""
     file, numbers = MariaDBFile().begin(), [0, 0, 0]
@@ -438,7 +440,7 @@ def artificial_event(event):
     return bytes(event)
 
 
-def test_if_a_dump_starts_mid_file_the_file_header_is_first_fetched_by_position():
+def test_binlog_header_is_fetched_separately_when_a_dump_starts_mid_file():
     """As sources with a GTID index begin it; what lies between is a gap, or is not missing."""
     file = some_of_everything(gathered=True)
     head = file.events[1].end
@@ -530,7 +532,7 @@ def test_server_flavor_is_taken_from_the_first_binlog_file():
     assert empty.flavor == ""
 
 
-def test_gtid_event_too_long_to_be_replaced_by_begin_is_malformed():
+def test_mariadb_gtid_event_too_long_to_convert_to_begin_is_malformed():
     longest = GTID_CAPTURED[:38] + bytes(257)
     begin = build_replacement_event(longest, 0, crc=False)
     assert begin is not None and len(begin) == len(longest)

@@ -67,7 +67,7 @@ packets = st.lists(
 
 
 @given(packets, st.integers(0, 40), st.lists(st.integers(0, 3000), max_size=4))
-def test_a_guess_finds_what_the_lengths_say(
+def test_fast_packet_scan_finds_the_same_offsets_as_walking_the_length_headers(
     parts: list[bytes], cut: int, pieces: list[int]
 ) -> None:
     """Whatever lies in the packets, and wherever what came so far ends."""
@@ -77,7 +77,7 @@ def test_a_guess_finds_what_the_lengths_say(
     walks(buffer_of(data), data, [100, *sorted(len(calm) + each for each in (60, *pieces))])
 
 
-def test_packet_offsets_of_many_small_events_are_found_without_walking_each_length() -> None:
+def test_packet_scan_finds_many_small_events_without_reading_each_length_header() -> None:
     """Not a single packet of small events is walked over, though some hold what looks like one."""
     dice = random.Random(1)
     data = b"".join(
@@ -112,7 +112,7 @@ def test_stale_bytes_after_the_end_of_the_buffer_are_not_parsed_as_packets() -> 
     assert stop == 999 * len(packet)
 
 
-def test_a_large_packet_is_not_rescanned_at_each_read() -> None:
+def test_large_packet_is_not_rescanned_on_every_socket_read() -> None:
     """What came before must not be guessed at anew with each read."""
     piece_bytes = 32 << 10
     looked_at = []

@@ -86,7 +86,7 @@ EVENTS = st.lists(st.tuples(st.integers(19, 3 * SHORT), st.booleans()), min_size
 
 @settings(deadline=None)
 @given(EVENTS, st.lists(st.integers(0, 3000), max_size=6), st.sampled_from((22, 40, SHORT, 1000)))
-def test_the_plain_stream_comes_out_of_any_cut(shape, cuts, passed_on_from):
+def test_semi_sync_headers_are_stripped_however_the_stream_is_split(shape, cuts, passed_on_from):
     """Same events, same split as without semi-sync, numbers that run on, however it is read, and
     from whatever length on packets are passed on in parts."""
     events = [(event(size, fill=at), asks) for at, (size, asks) in enumerate(shape)]
@@ -103,7 +103,7 @@ def test_the_plain_stream_comes_out_of_any_cut(shape, cuts, passed_on_from):
 
 
 @pytest.mark.parametrize("size", range(SHORT - 4, SHORT + 3))
-def test_events_near_the_packet_limit_are_split_as_on_a_connection_without_semi_sync(size):
+def test_events_near_16_mib_are_split_into_the_same_packets_as_without_semi_sync(size):
     """Two bytes less make one packet of two, or an empty packet of a short one."""
     events = [(event(size), True), (event(30), False)]
     assert bytes(converted(marked(events))[1].data) == plain(events)
@@ -120,7 +120,7 @@ def test_16_mib_semi_sync_packets_are_converted_to_standard_protocol_packets():
 
 
 @pytest.mark.parametrize("sizes", [[300_000], [30, 200_000, 30, 40], [20_000] * 12])
-def test_large_events_of_one_packet_lose_their_marks_as_small_ones_do(sizes):
+def test_semi_sync_headers_are_stripped_from_large_single_packet_events(sizes):
     """They are handed on where they lie."""
     events = [(event(size, fill=at + 1), at % 2 == 0) for at, size in enumerate(sizes)]
     for cuts in ((), (len(marked(events, 0xFFFFFF)) // 2,)):

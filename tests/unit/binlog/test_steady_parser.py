@@ -231,7 +231,7 @@ def changed(data, at, bits=1):
 @seed(42)
 @settings(max_examples=200, deadline=None)
 @given(kinds(), st.randoms(use_true_random=True))
-def test_both_paths_agree_on_any_stream(kind, random):
+def test_fast_and_general_parsers_agree_on_any_binlog_stream(kind, random):
     """Valid or damaged, and cut anywhere. Some damage comes with a checksum that fits it."""
     source, number = Source(kind), 1
     opening, sent, ends = source.opening(), b"", []
@@ -267,7 +267,7 @@ def test_both_paths_agree_on_any_stream(kind, random):
 @pytest.mark.parametrize("marks", [True, False, None])
 @pytest.mark.parametrize("crc", [True, False])
 @pytest.mark.parametrize("server", SERVERS)
-def test_the_steady_path_is_the_usual_one(server, crc, marks):
+def test_typical_transactions_are_parsed_on_the_fast_path(server, crc, marks):
     """Alone, in two reads, and as a group from several origins whose packet numbers wrap."""
     kind = Kind(server=server, crc=crc, marks=marks)
     source = Source(kind)
@@ -284,7 +284,7 @@ def test_the_steady_path_is_the_usual_one(server, crc, marks):
 
 
 @pytest.mark.parametrize("server", ["modern", "mariadb 11.8"])
-def test_every_changed_byte_is_treated_alike(server):
+def test_fast_and_general_parsers_agree_on_any_corrupted_byte(server):
     kind = Kind(server=server)
     source = Source(kind)
     opening, packets = source.opening(), source.packets(source.write(2, USUAL[5]))
@@ -294,7 +294,7 @@ def test_every_changed_byte_is_treated_alike(server):
 
 @pytest.mark.parametrize("numbers", [[1], [2, 2], [2, 3, 5, 3]])
 @pytest.mark.parametrize("server", ["modern", "mariadb"])
-def test_a_repeated_transaction_is_refused(server, numbers):
+def test_parser_rejects_a_duplicate_gtid(server, numbers):
     kind = Kind(server=server)
     source = Source(kind)
     opening = source.opening()
@@ -304,7 +304,7 @@ def test_a_repeated_transaction_is_refused(server, numbers):
     assert not reader.steady_batches
 
 
-def test_a_missing_transaction_is_refused():
+def test_parser_rejects_a_binlog_stream_with_a_missing_transaction():
     source = Source(Kind())
     opening = source.opening()
     source.write(2, INSERT)
@@ -312,7 +312,7 @@ def test_a_missing_transaction_is_refused():
     assert reader.error is not None
 
 
-def test_a_falling_number_of_mariadb_is_left_to_the_general_path():
+def test_decreasing_mariadb_sequence_number_falls_back_to_the_general_parser():
     kind = Kind(server="mariadb")
     source = Source(kind)
     pieces = [source.opening(), source.packets(source.write(9, INSERT))]
@@ -322,7 +322,7 @@ def test_a_falling_number_of_mariadb_is_left_to_the_general_path():
 
 
 @pytest.mark.parametrize(("marks", "asks"), [(True, True), (True, False), (None, False)])
-def test_the_fast_path_is_used_only_when_the_source_requests_an_acknowledgement(marks, asks):
+def test_fast_parser_is_used_only_when_the_source_requests_a_semi_sync_ack(marks, asks):
     """There it is gathered into large batches."""
     kind = Kind(marks=marks)
     source, reader = Source(kind), Reader(kind)
@@ -334,7 +334,7 @@ def test_the_fast_path_is_used_only_when_the_source_requests_an_acknowledgement(
 
 @pytest.mark.parametrize("server", ["modern", "old", "mariadb"])
 @pytest.mark.parametrize("form", ["alone", "with a GTID", "in a transaction"])
-def test_the_fast_and_the_general_parser_both_record_the_last_incident_event(server, form):
+def test_fast_and_general_parsers_both_record_the_last_incident_event(server, form):
     """Bytes in an event that look like its type are none."""
     kind, incident = Kind(server=server), (EventType.INCIDENT, bytes(3))
     source = Source(kind)

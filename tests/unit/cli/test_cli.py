@@ -410,7 +410,7 @@ def test_purge_accepts_a_file_name_or_a_time_and_lists_the_remaining_files(
         assert list(user.rights) == rights
 
 
-def test_source_set_warns_if_reserve_data_size_is_too_small_for_the_binlog_size(
+def test_source_set_warns_if_the_disk_quota_is_too_small_for_the_binlog_size(
     api: RunningApi, capsys: Captured
 ) -> None:
     """On stderr; the source is stored all the same."""
@@ -505,7 +505,7 @@ def test_storage_recover_requires_the_node_name_as_confirmation(
     )
 
 
-def test_dash_h_prints_help_at_every_command_level(capsys: pytest.CaptureFixture[str]) -> None:
+def test_short_help_option_works_for_every_subcommand(capsys: pytest.CaptureFixture[str]) -> None:
     """On every level."""
     for words in ([], ["cluster"], ["cluster", "scrub"]):
         assert invoke([*words, "-h"]) == 0

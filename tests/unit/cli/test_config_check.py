@@ -16,7 +16,7 @@ def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:
     return [each.partition(":")[0] for each in surroundings(parsed, joins=joins)]
 
 
-def test_config_check_reports_reserve_data_size_larger_than_the_disk(tmp_path: Path) -> None:
+def test_config_check_reports_a_disk_quota_larger_than_the_disk(tmp_path: Path) -> None:
     """What is held counts as room, also in a directory that is not there yet."""
     assert found(tmp_path) == []
     assert found(tmp_path, reserve_data_size="900TB") == ["reserve-data-size"]

@@ -102,7 +102,7 @@ def commands(group: Any, *words: str) -> Iterator[tuple[str, Any]]:
             yield " ".join((*words, name)), each
 
 
-def test_every_command_is_declared_as_read_only_or_has_a_confirmation_message() -> None:
+def test_every_command_that_is_not_read_only_declares_a_confirmation_message() -> None:
     """A new one must be declared to read only, or show its line here."""
     found = dict(commands(command_tree()))
     changing = {" ".join(each.split()[:2]) for each in CHANGES}

@@ -109,7 +109,7 @@ def test_shell_quoted_file_names_with_special_characters_work_in_bash(tmp_path: 
     assert found.stdout.split() == [b"%d" % number for number in range(len(names))]
 
 
-def test_only_the_texts_module_calls_shlex_quote_or_join() -> None:
+def test_shell_quoting_is_done_only_in_the_texts_module() -> None:
     package = Path(kingbus.__file__).parent
     quoting = re.compile(rb"shlex\.(quote|join)")
     found = [file.name for file in package.rglob("*.py") if quoting.search(file.read_bytes())]

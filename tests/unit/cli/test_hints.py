@@ -45,7 +45,7 @@ def texts(tree: ast.AST) -> Iterator[tuple[int, str]]:
             yield node.lineno, node.value if isinstance(node.value, str) else ""
 
 
-def test_commands_and_options_in_messages_exist() -> None:
+def test_commands_and_options_mentioned_in_messages_exist() -> None:
     """Commands as they are typed, and options of the command that they follow."""
     found = [
         (f"{path.relative_to(PACKAGE)}:{line}", wrong)

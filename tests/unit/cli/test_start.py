@@ -38,7 +38,7 @@ def _help(root: Any, name: str) -> str:
     return str(command.get_help(command.context_class(command, parent, info_name=name)))
 
 
-def test_a_subcommand_loaded_alone_has_the_same_help_as_in_the_full_command_tree() -> None:
+def test_lazily_loaded_subcommand_has_the_same_help_text() -> None:
     # A command keeps the help option of its first context, so the cached trees depend on what
     # other tests did with them.
     fresh_tree = command_tree.__wrapped__

@@ -22,7 +22,7 @@ def test_lost_insert_is_detected_even_if_the_row_was_later_deleted() -> None:
     assert copy(("delete", 2, 0)).gaps
 
 
-def test_cdc_change_already_contained_in_the_initial_snapshot_counts_as_a_duplicate() -> None:
+def test_cdc_change_already_in_the_initial_snapshot_counts_as_a_duplicate() -> None:
     assert copy(("read", 1, 5), ("update", 1, 5)).repeated == 1
 
 

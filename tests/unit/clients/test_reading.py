@@ -71,7 +71,7 @@ def test_interrupted_transaction_that_is_resent_counts_once() -> None:
     assert made.counts["insert"] == 1
 
 
-def test_drop_repeated_removes_only_consecutive_identical_transactions() -> None:
+def test_only_consecutive_identical_transactions_are_deduplicated() -> None:
     """Directly behind the first, with the same rows."""
     made = reading(FULL[0], FULL[0], FULL[1], (FULL[1][0], ("other",)), FULL[0])
     made.drop_repeated()

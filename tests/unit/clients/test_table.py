@@ -31,7 +31,7 @@ def test_a_client_with_skipped_or_failed_checks_does_not_count_as_working() -> N
     assert "| d | not run: no java on PATH |" in markdown([missing], header="# H")
 
 
-def test_identical_footnotes_share_one_number() -> None:
+def test_compatibility_table_gives_identical_footnotes_one_number() -> None:
     """Two clients with the same note share its number."""
     rows = [Row(client="a"), Row(client="b")]
     for row in rows:
@@ -54,7 +54,7 @@ def test_pipe_character_in_a_reason_does_not_break_the_markdown_cell() -> None:
     assert line.replace("\\|", "").count("|") == len(COLUMNS) + 2
 
 
-def test_the_comparison_ignores_only_the_server_id_of_artificial_events() -> None:
+def test_client_comparison_ignores_the_server_id_only_in_artificial_events() -> None:
     """The id in an event that it makes up, with its checksum and hexadecimal lines; all else is."""
     written = (
         b"# at 4\n#261121 server id 1  end_log_pos 127 CRC32 0x1 Start\n# 00000004 aa bb\nBINLOG"

@@ -186,7 +186,7 @@ def test_removed_member_in_kubernetes_gets_a_hint_to_delete_its_pvc_and_pod(
 
 
 @pytest.mark.process
-def test_wheel_built_from_the_dockerfiles_copied_files_contains_the_whole_package(
+def test_dockerfile_copies_every_file_needed_to_build_the_wheel(
     tmp_path: Path,
 ) -> None:
     """The wheel of the files that the Dockerfile copies has every file of the package."""

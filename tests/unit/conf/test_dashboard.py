@@ -137,7 +137,7 @@ SITUATIONS = {
 
 
 @pytest.mark.process
-def test_first_dashboard_row_shows_one_current_status_per_channel(tmp_path: Path) -> None:
+def test_dashboard_top_row_shows_the_current_status_of_each_channel(tmp_path: Path) -> None:
     tests = []
     for name, (series, lines) in SITUATIONS.items():
         checks = []

@@ -57,7 +57,7 @@ def test_compose_guard_service_uses_the_nodes_admin_url_and_its_own_volume() -> 
     assert service["healthcheck"] == {"disable": True}
 
 
-def test_the_guard_of_a_pod_shares_no_volume_with_the_node() -> None:
+def test_guard_container_shares_no_volume_with_the_node_container() -> None:
     pod = yaml.safe_load((CONF / "kubernetes-guard.yaml").read_text())["spec"]["template"]["spec"]
     *_, nodes = yaml.safe_load_all((CONF / "kubernetes.yaml").read_text())
     (container,), (node,) = pod["containers"], nodes["spec"]["template"]["spec"]["containers"]

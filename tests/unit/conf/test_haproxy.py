@@ -107,7 +107,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
         yield site
 
 
-def test_haproxy_keeps_its_primary_backend_until_a_node_reports_a_different_primary(
+def test_haproxy_keeps_the_current_primary_until_a_node_reports_a_new_primary(
     site: Site,
 ) -> None:
     assert not site.reached(), "at its start HAProxy takes the replicas for up"

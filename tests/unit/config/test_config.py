@@ -41,7 +41,7 @@ def test_minimal_config_gets_the_documented_defaults() -> None:
     assert parsed.source is None
 
 
-def test_config_file_of_the_go_kingbus_is_accepted_unchanged(tmp_path: Path) -> None:
+def test_config_file_of_the_original_go_implementation_is_accepted(tmp_path: Path) -> None:
     """Its keys keep name and meaning: a bare reserve is in GB, an empty log-dir is stderr."""
     path = tmp_path / "kingbus.yaml"
     path.write_text(
@@ -231,7 +231,7 @@ def test_broken_yaml_is_one_error_with_its_line(text: str, where: str) -> None:
 
 
 @given(st.text(max_size=200))
-def test_any_text_is_a_config_or_a_config_error(text: str) -> None:
+def test_parsing_arbitrary_text_raises_only_config_error(text: str) -> None:
     """No input gets past the checks as another kind of error."""
     with pytest.raises(ConfigError):
         config.parse_text(text)
@@ -325,7 +325,7 @@ def test_compression_and_encryption_at_rest_are_off_by_default_and_set_separatel
         ({"compression": "zstd"}, None, "at-rest.compression", "unknown key"),
     ],
 )
-def test_invalid_at_rest_settings_are_reported(
+def test_invalid_compression_and_encryption_settings_are_reported(
     section: dict[str, object], file: str | None, key: str, message: str
 ) -> None:
     """By its key; a key beside what it seals would protect nothing."""
@@ -349,7 +349,9 @@ def test_the_archive_location_is_an_s3_bucket_with_prefix_or_a_directory() -> No
 @pytest.mark.parametrize(
     ("given", "seconds"), [(None, 30), ("5s", 5), ("off", None), (False, None), (0, None)]
 )
-def test_how_often_the_open_file_is_archived(given: object, seconds: float | None) -> None:
+def test_open_binlog_archive_interval_is_configurable_and_defaults_to_30_seconds(
+    given: object, seconds: float | None
+) -> None:
     """Half a minute, unless something else is said."""
     section = {"to": "/mnt/archive"} | ({} if given is None else {"open-every": given})
     found = config.parse(MINIMAL | {"archive": section}).archive
@@ -434,6 +436,6 @@ def test_security_setting_without_a_value_causes_an_error_or_warning() -> None:
     assert warning.startswith("auth.token-file: has no value")
 
 
-def test_small_reserve_data_size_is_accepted_without_setting_segment_size() -> None:
+def test_small_disk_quota_is_accepted_without_an_explicit_segment_size() -> None:
     needed = {"name": "n1", "peer-url": "http://10.0.0.1:9590", "data-dir": "/var/lib/kingbus"}
     assert config.parse(needed | {"reserve-data-size": "200MB"}).reserve_data_size == 200 << 20

@@ -139,7 +139,7 @@ def test_config_values_are_parsed_according_to_the_type_of_their_key(
         (source("server-id: 1.5"), "must be a number"),
     ],
 )
-def test_a_refusal_names_the_cause(text: str, cause: str) -> None:
+def test_invalid_config_text_gives_an_error_naming_the_cause(text: str, cause: str) -> None:
     """Also one that an editor does not show."""
     assert cause in refusal(text)
 
@@ -162,7 +162,9 @@ def test_validation_errors_never_show_a_password(text: str) -> None:
 
 
 @given(st.sampled_from(sorted(config.keys())), st.text(max_size=20))
-def test_any_value_of_any_key_is_read_or_refused(key: str, value: str) -> None:
+def test_any_config_value_is_accepted_or_raises_a_readable_config_error(
+    key: str, value: str
+) -> None:
     """No other error gets out, and no library speaks."""
     section: object = value
     top, *inner = key.split(".")

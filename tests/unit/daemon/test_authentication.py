@@ -28,7 +28,7 @@ def with_token(digest: bytes) -> Authentication:
     return Authentication(required=True, tokens=[TokenVerifier(digest=digest)])
 
 
-def test_only_a_config_change_disables_authentication_and_a_member_removal_does_not() -> None:
+def test_removing_a_member_does_not_disable_api_authentication() -> None:
     """Removing members does not, and a replaced token never comes back."""
     members = {each: MemberAttributes(member_id=each) for each in (1, 2, 3)}
     present = set(members)
@@ -59,7 +59,7 @@ def test_only_a_config_change_disables_authentication_and_a_member_removal_does_
     assert tokens() is None
 
 
-async def test_lagging_member_does_not_withdraw_its_authentication_requirement() -> None:
+async def test_lagging_member_keeps_requiring_authentication() -> None:
     """It announces nothing about credentials then."""
     member = Pair().n1
     own = member.node.status().member_id
@@ -179,7 +179,7 @@ async def test_a_member_that_has_not_caught_up_asks_its_peers_if_authentication_
     assert (await members.n2.wait_for_required_credentials()).required
 
 
-async def test_new_cluster_refuses_requests_until_authentication_settings_are_announced(
+async def test_new_cluster_refuses_requests_until_members_share_their_auth_settings(
     autojump_clock: object, nursery: trio.Nursery
 ) -> None:
     members = Members(has_joined=False)
@@ -194,7 +194,7 @@ async def test_new_cluster_refuses_requests_until_authentication_settings_are_an
     assert (await members.n2.wait_for_required_credentials()).required
 
 
-async def test_partly_authenticated_cluster_gets_a_warning_until_all_members_are_upgraded(
+async def test_cluster_with_partial_authentication_warns_until_all_members_are_upgraded(
     autojump_clock: object, nursery: trio.Nursery
 ) -> None:
     del autojump_clock

@@ -16,7 +16,7 @@ from tests.support.relay_logs import binlog
 from tests.support.relay_node import Applied
 
 
-async def test_channel_waiters_wake_on_channel_creation_even_if_a_snapshot_already_had_it(
+async def test_tasks_waiting_for_a_channel_wake_even_if_it_first_arrived_in_a_snapshot(
     tmp_path: Path,
 ) -> None:
     """The log begins before the channel was added, the channel's state in it is of later: who

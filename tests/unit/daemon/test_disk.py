@@ -45,7 +45,7 @@ async def inline(function):
     return function()
 
 
-async def test_disk_usage_counts_the_index_as_at_least_its_reserved_size() -> None:
+async def test_disk_usage_counts_at_least_the_space_reserved_for_the_index() -> None:
     """An index that takes little leaves the rest of its share free."""
     store = Held()
     disk = NodeDisk(store=store, database=Growing([SHARE // 2]), runner=BlockingCallRunner(1))
@@ -75,7 +75,7 @@ async def test_peak_index_size_is_remembered_and_decays_over_time() -> None:
     ("exceeds", "only_open_left", "is_full"),
     [(False, False, True), (False, True, True), (True, False, True), (True, True, False)],
 )
-def test_disk_quota_may_be_exceeded_only_if_nothing_but_the_active_binlog_remains(
+def test_disk_quota_is_exceeded_only_when_just_the_active_binlog_remains(
     *, exceeds: bool, only_open_left: bool, is_full: bool
 ) -> None:
     """Where it is told to, and only once no purge can make room any more."""

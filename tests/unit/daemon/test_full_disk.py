@@ -60,7 +60,7 @@ async def test_disk_full_is_reported_until_there_is_space_for_a_new_segment(auto
     assert world.changes == 2
 
 
-async def test_applying_entries_pauses_until_the_disk_ballast_is_restored(autojump_clock):
+async def test_applying_entries_pauses_until_emergency_disk_space_is_reserved_again(autojump_clock):
     """Who applies waits, and goes on with the ballast."""
     world, node = World(), Node()
     await world.room.for_state()

@@ -63,7 +63,7 @@ async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
         assert bool(state.drawn_identity) != is_old
 
 
-def test_a_cluster_identity_that_may_already_be_in_use_is_never_replaced() -> None:
+def test_cluster_server_id_and_uuid_are_never_replaced_once_possibly_in_use() -> None:
     """That of a cluster with a key, of a restored log, and one that was drawn before."""
     with_key, restored, drawn = RelayNode(), RelayNode(), RelayNode()
     with_key.command(Command(cluster_key=ClusterKey(key_id="k")))

@@ -40,7 +40,7 @@ NOW = 1_000_000_000
         (FINISHED_LEASE_SECONDS - 100, True, False, FINISHED_LEASE_SECONDS - 100),
     ],
 )
-def test_recovery_lease_extension_depends_on_whether_data_was_served(
+def test_recovery_lease_is_extended_according_to_whether_binlog_data_was_sent(
     left: int, is_served: bool, is_news: bool, seconds: int
 ) -> None:
     assert renewed_expiry(NOW + left, NOW, is_served=is_served, is_news=is_news) == NOW + seconds

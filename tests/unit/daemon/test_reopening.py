@@ -3,7 +3,7 @@
 from kingbus.daemon.reopening import COPY_FAILURES_MAX, INSTALLED_COPIES_MAX, PeerCopyAttempts
 
 
-def test_one_log_trim_before_each_log_copy_does_not_reduce_the_copy_retry_limit() -> None:
+def test_truncating_the_log_before_each_copy_does_not_reduce_the_copy_retry_limit() -> None:
     count = PeerCopyAttempts()
     for _ in range(INSTALLED_COPIES_MAX):
         assert not count.is_exhausted
@@ -13,7 +13,7 @@ def test_one_log_trim_before_each_log_copy_does_not_reduce_the_copy_retry_limit(
     assert count.is_exhausted
 
 
-def test_log_trim_does_not_consume_the_last_log_copy_retry() -> None:
+def test_truncating_the_log_does_not_use_up_the_last_copy_attempt() -> None:
     count = PeerCopyAttempts(
         installed_count=INSTALLED_COPIES_MAX - 1, failure_count=COPY_FAILURES_MAX - 1
     )
@@ -21,7 +21,7 @@ def test_log_trim_does_not_consume_the_last_log_copy_retry() -> None:
     assert not count.is_exhausted
 
 
-def test_repeated_log_trims_without_a_log_copy_reach_the_retry_limit() -> None:
+def test_repeated_log_truncation_without_a_copy_exhausts_the_retry_limit() -> None:
     count = PeerCopyAttempts()
     for _ in range(1 + COPY_FAILURES_MAX):
         assert not count.is_exhausted

@@ -10,7 +10,7 @@ PATTERNS = PatternsWithGhostChangelogs.parse("shop.orders")
 
 
 @pytest.mark.parametrize("table", ["orders", "_orders_gho", "_orders_ghc"])
-def test_table_filter_includes_the_tables_online_schema_change_helper_tables(table: str) -> None:
+def test_table_filter_includes_helper_tables_of_online_schema_changes(table: str) -> None:
     assert PATTERNS.matches("shop", table)
     assert not PATTERNS.matches("crm", table)
 
@@ -33,7 +33,7 @@ def test_names_that_only_resemble_changelog_tables_are_filtered_out(table: str) 
         ("shop.*_ghc", False),
     ],
 )
-def test_gh_ost_changelog_table_follows_its_tables_wildcards_and_exclusions(
+def test_gh_ost_changelog_table_is_filtered_like_its_base_table(
     patterns: str, is_sent: bool
 ) -> None:
     assert PatternsWithGhostChangelogs.parse(patterns).matches("shop", "_orders_ghc") == is_sent

@@ -125,7 +125,7 @@ def both(log):
 
 @settings(max_examples=80)
 @given(st.lists(transactions(), min_size=1, max_size=8), st.booleans(), st.sets(st.integers(0, 99)))
-def test_both_paths_send_what_the_model_does(log, crc, cuts):
+def test_table_filter_output_matches_a_reference_model_for_any_batch_split(log, crc, cuts):
     stored, expected = both(log)
     sent = list(filtered(stored, crc=crc, run=10**6))
     assert contents(sent, crc=crc) == expected
@@ -143,7 +143,7 @@ def test_both_paths_send_what_the_model_does(log, crc, cuts):
 
 @settings(max_examples=30)
 @given(st.lists(transactions(compresses=False), min_size=1, max_size=3), st.booleans())
-def test_a_client_resumes_after_any_event(log, pads):
+def test_filtered_dump_can_resume_after_any_event(log, pads):
     stored, _ = both(log)
     sent = list(filtered(stored, pads=pads))
     assert b"secret" not in b"".join(sent)
@@ -183,7 +183,9 @@ def test_unfilterable_small_transaction_raises_before_any_of_its_events_are_sent
         (b"DROP TABLE SHOP.a", False),
     ],
 )
-def test_error_advises_skipping_a_transaction_only_if_no_later_changes_are_missed(text, may_skip):
+def test_filter_error_suggests_skipping_a_transaction_only_if_no_later_change_is_lost(
+    text, may_skip
+):
     with pytest.raises(UnfilterableError) as raised:
         list(filtered([GTID, query(text)]))
     error = build_unfilterable_error(
@@ -214,7 +216,7 @@ def test_a_compressed_transaction_is_not_held_in_memory():
 
 
 @pytest.mark.parametrize("name", ["é", "secret", "a``long_and_secret_name"])
-def test_rollback_to_savepoint_uses_the_same_masked_name_as_the_savepoint(name):
+def test_table_filter_masks_savepoint_names_consistently_in_rollback_to_savepoint(name):
     points, text = SavepointRenamer(), f"SAVEPOINT `{name}`".encode()
     renamed = points.rewrite_savepoint_statement(text)
     assert len(renamed) <= len(text)

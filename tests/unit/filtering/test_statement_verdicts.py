@@ -163,7 +163,7 @@ def test_rewritten_statements_have_the_expected_text(text: str) -> None:
         "ALTER TABLE secret UNION (a)",
     ],
 )
-def test_statement_linking_a_selected_table_to_a_filtered_table_is_a_permanent_error(
+def test_statement_on_both_an_included_and_an_excluded_table_is_a_permanent_error(
     text: str,
 ) -> None:
     assert verdict(text).is_unsafe_to_skip
@@ -180,7 +180,7 @@ def test_table_filter_decision_does_not_depend_on_statement_length(
     assert list(map(verdict, texts)) == wanted
 
 
-def test_table_filter_drops_statement_format_dml_unless_it_may_affect_selected_tables() -> None:
+def test_table_filter_drops_statement_based_dml_that_cannot_affect_selected_tables() -> None:
     statements, sums = StatementFilter(PATTERNS), b"DELETE FROM t WHERE db = 'a' AND tbl = 'b'"
     for text, status, action in (
         (b"DELETE FROM t", b"\x0c\x02p\0q\0", FilterAction.DROP),
@@ -209,7 +209,7 @@ def test_table_filter_drops_statement_format_dml_unless_it_may_affect_selected_t
         assert found.action is action, (text, status)
 
 
-def test_unlisted_default_database_is_removed_from_a_kept_statement() -> None:
+def test_table_filter_removes_an_excluded_default_database_from_statements() -> None:
     assert verdict("TRUNCATE crm.a", "secret") == FilterDecision(FilterAction.KEEP, database="")
 
 
@@ -241,7 +241,7 @@ _ALL = st.sampled_from([*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED
 
 
 @given(_ALL, st.integers(0, 80), st.binary(max_size=2), _ALL, st.integers(0, 300))
-def test_any_text_gets_a_verdict(
+def test_table_filter_classifies_arbitrary_statement_text_without_raising(
     one: str, cut: int, noise: bytes, other: str, charset: int
 ) -> None:
     found = verdict(one[:cut].encode() + noise + other[cut:].encode(), charset=charset)

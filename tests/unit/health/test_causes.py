@@ -40,7 +40,7 @@ def site(
     return source(current_addr=SOURCE, problems=list(problems), instances=rows, failover=failover)
 
 
-def test_stopped_receiver_blocked_commits_and_unready_failover_merge_into_one_finding(
+def test_doctor_merges_a_stopped_receiver_and_its_consequences_into_one_finding(
     healthy: Facts,
 ) -> None:
     unready = site(problem("failover-unready", SOURCE, "remove that obstacle"))
@@ -79,7 +79,7 @@ def test_dead_replica_and_the_failover_it_blocks_merge_into_one_finding(
     assert found.text.endswith("no other server could replace a dead source")
 
 
-def test_suspect_replica_is_shown_as_the_cause_of_blocked_failover_only_if_it_is_alone(
+def test_replica_with_possible_data_loss_is_blamed_for_blocked_failover_only_if_alone(
     healthy: Facts,
 ) -> None:
     problems = (
@@ -90,7 +90,7 @@ def test_suspect_replica_is_shown_as_the_cause_of_blocked_failover_only_if_it_is
     assert len(shown(healthy, site(*problems, replicas=(REPLICA, OTHER)))[1]) == 2
 
 
-def test_failover_not_ready_warning_is_merged_into_a_problem_with_the_same_fix(
+def test_failover_warning_is_merged_with_another_problem_that_has_the_same_fix(
     healthy: Facts,
 ) -> None:
     action = PROBLEM_KINDS_BY_CODE["semi-sync-off"].action
@@ -99,7 +99,7 @@ def test_failover_not_ready_warning_is_merged_into_a_problem_with_the_same_fix(
     assert (found.code, found.action) == ("semi-sync-off", action)
 
 
-def test_lost_majority_down_members_and_blocked_commits_merge_into_one_finding(
+def test_doctor_merges_quorum_loss_and_its_consequences_into_one_finding(
     healthy: Facts,
 ) -> None:
     def awaited(facts: Facts) -> None:

@@ -4,6 +4,6 @@ from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from tests.support.drill_results import declared
 
 
-def test_every_problem_code_has_a_drill_scenario() -> None:
+def test_every_problem_code_is_covered_by_a_fault_injection_scenario() -> None:
     """See `scripts/drill problem --help`."""
     assert declared().keys() == PROBLEM_KINDS_BY_CODE.keys()

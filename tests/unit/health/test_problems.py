@@ -134,7 +134,7 @@ def test_several_disconnected_replicas_are_summarized_in_one_message(
         (refused("ahead"), "refused"),
     ],
 )
-def test_a_replicas_state_has_the_same_name_in_status_doctor_events_and_the_page(
+def test_replica_state_names_match_across_status_doctor_events_and_the_web_page(
     healthy: Facts, fault: Fault, state: str
 ) -> None:
     facts = copy.deepcopy(healthy)
@@ -172,7 +172,7 @@ def third_learns(facts: Facts) -> None:
     facts["cluster_status"]["removed_members"] = 1
 
 
-def test_replacement_member_awaiting_automatic_promotion_needs_no_manual_command(
+def test_status_suggests_no_command_for_a_learner_awaiting_automatic_promotion(
     healthy: Facts,
 ) -> None:
     arrives = member("n3", awaits_promotion=True, listener=None)

@@ -122,7 +122,7 @@ def test_healthy_status_shows_primary_commit_safety_failover_readiness_and_guard
     assert json.loads(json.dumps(site_of(report))) == site_of(report)
 
 
-def test_status_omits_the_primary_section_if_servers_are_only_listed_as_source_addresses(
+def test_status_omits_the_primary_section_when_no_mysql_servers_are_managed(
     healthy: Facts, capsys: Captured
 ) -> None:
     """With semi-sync it keeps the line about a failover below its source."""
@@ -134,7 +134,7 @@ def test_status_omits_the_primary_section_if_servers_are_only_listed_as_source_a
     assert "\nAutomatic failover: off: no guard runs\n" in after
 
 
-def test_status_json_contains_a_sites_list(api: RunningApi, capsys: Captured) -> None:
+def test_status_json_lists_the_mysql_topologies(api: RunningApi, capsys: Captured) -> None:
     assert invoke(["status", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["sites"] == []
 
@@ -178,7 +178,7 @@ def test_topology_status_is_not_ok_when_the_data_needed_to_judge_it_is_missing(
     assert site[question]["severity"] != "ok"
 
 
-def test_site_status_is_unknown_without_a_leader(healthy: Facts) -> None:
+def test_topology_status_is_unknown_without_a_raft_leader(healthy: Facts) -> None:
     """The leader may have answered just before it was lost, or not at all."""
     report: Any = guarded(healthy)
     dead("n2", "n3", of=3)(report)
@@ -247,7 +247,7 @@ def test_first_status_line_includes_the_number_of_warnings(
     assert first.startswith("OK 3 of 3 members up") and first.endswith("But note 1 warning:")
 
 
-def test_status_shows_the_reason_that_blocks_failover_only_once_for_a_single_replica(
+def test_status_prints_the_failover_blocker_once_when_there_is_one_replica(
     healthy: Facts, capsys: Captured
 ) -> None:
     obstacle = "the only candidate is the source"

@@ -19,7 +19,7 @@ ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
         (False, ON, ""),
     ],
 )
-def test_blocked_commits_warning_depends_on_the_sources_last_known_semi_sync_settings(
+def test_blocked_commits_warning_uses_the_sources_last_known_semi_sync_settings(
     is_configured: bool, settings: dict[str, str] | None, end: str
 ) -> None:
     told = describe_waiting_commits({"semi_sync": is_configured, "source_semi_sync": settings})

@@ -175,7 +175,7 @@ def test_authentication_failure_is_raised_instead_of_reporting_the_cluster_down(
     ("seconds", "text"),
     [(None, None), (0.4, "0 s"), (119, "119 s"), (120, "2 min"), (7200, "2 h"), (1e6, "11 d")],
 )
-def test_durations_use_the_largest_unit_that_fits_at_least_twice(
+def test_duration_is_formatted_in_the_largest_unit_with_a_value_of_at_least_two(
     seconds: float | None, text: str | None
 ) -> None:
     """In the largest unit of which there are two."""

@@ -80,7 +80,7 @@ def test_exclusion_patterns_take_precedence_over_wildcard_patterns(
 
 
 @pytest.mark.parametrize("length", range(58, 65))
-def test_excluding_a_table_also_excludes_its_truncated_online_schema_change_copies(
+def test_excluding_a_table_also_excludes_its_schema_change_copies_with_truncated_names(
     length: int,
 ) -> None:
     name, sibling = "t" * (length - 1) + "x", "u" * length
@@ -105,7 +105,7 @@ def test_an_exclusion_in_the_wrong_letter_case_still_hides_its_tables() -> None:
     assert "differs in case" in TablePatterns.parse("shop.Order*").case_error("shop", "orders")
 
 
-def test_database_matches_the_patterns_unless_all_its_matching_tables_are_excluded() -> None:
+def test_database_is_selected_unless_all_its_matching_tables_are_excluded() -> None:
     patterns = TablePatterns.parse("t*.order_*,!t1.*,!t2.o*,!t3.order_1*,!x.y")
     assert [db for db in ("t", "t1", "t2", "t3", "x") if patterns.may_match_in_database(db)] == [
         "t",
@@ -113,7 +113,7 @@ def test_database_matches_the_patterns_unless_all_its_matching_tables_are_exclud
     ]
 
 
-def test_pattern_matching_only_excluded_tables_is_reported_as_matching_nothing() -> None:
+def test_pattern_that_matches_only_excluded_tables_is_reported_as_unused() -> None:
     patterns, tables = TablePatterns.parse("s.a*,s.b*,!s.b1,!s.c"), [("s", "a1"), ("s", "b1")]
     assert patterns.inclusions_without_match(tables) == ("s.b*",)
     assert patterns.exclusions_without_match(tables) == ("!s.c",)
@@ -140,7 +140,7 @@ def written(item: Item) -> str:
 @seed(75)
 @settings(max_examples=400)
 @given(st.lists(st.tuples(st.booleans(), PIECES, PIECES), max_size=5), st.data(), st.booleans())
-def test_a_list_means_what_regular_expressions_say(
+def test_table_patterns_match_the_same_names_as_equivalent_regular_expressions(
     more: list[Item], data: st.DataObject, ignore_case: bool
 ) -> None:
     items = [*more, (False, data.draw(PIECES), data.draw(PIECES))]
@@ -175,7 +175,7 @@ TYPED = st.lists(st.sampled_from([*"aA*! `é", "`*`", "`!a`", "`.*`"]), min_size
 @seed(75)
 @settings(max_examples=1000)
 @given(TYPED.map("".join), TYPED.map("".join), st.booleans())
-def test_a_pattern_of_an_earlier_release_keeps_its_meaning(
+def test_table_patterns_from_earlier_releases_still_match_the_same_tables(
     db_text: str, table_text: str, ignore_case: bool
 ) -> None:
     text = f"{db_text}.{table_text}".strip()

@@ -208,7 +208,7 @@ def test_membership_change_is_refused_without_a_healthy_majority(voters, change,
             found.check_health(change, active)
 
 
-def test_promoting_a_learner_requires_it_to_be_up_if_the_new_majority_needs_it():
+def test_learner_must_be_up_for_promotion_if_the_new_majority_needs_it():
     """1 + 1 learner: promoting needs both, as both are needed from then on."""
     found = cluster_of(1, learners=(2,))
     found.check_health(promote(2), {1, 2})
@@ -337,7 +337,7 @@ changes = st.one_of(
 
 
 @given(st.lists(changes, max_size=30))
-def test_whatever_happens_the_membership_is_sound(history):
+def test_membership_invariants_hold_after_any_sequence_of_changes(history):
     """Over any history: a voter once there is one, no shared name or URL, no removed id inside,
     the record is faithful, and a refused change changes nothing."""
     found = Cluster(cluster_id=7)

@@ -66,7 +66,7 @@ def test_unusable_peer_urls_are_refused(url, complaint):
     port=st.integers(1, 65535),
     scheme=st.sampled_from(["http", "https"]),
 )
-def test_an_address_reads_back_as_it_is_written(host, port, scheme):
+def test_peer_address_round_trips_through_str_and_parse(host, port, scheme):
     """str() of an address parses to the same address."""
     address = PeerAddress(scheme=scheme, host=str(host), port=port)
 
@@ -88,7 +88,7 @@ def test_initial_member_id_is_a_sha1_of_the_name_and_sorted_peer_urls():
 
 
 @given(index=st.integers(1, 2**40), other=st.integers(0, 2**40))
-def test_a_returning_name_gets_another_id(index, other):
+def test_member_added_again_under_the_same_name_gets_a_new_id(index, other):
     """With the same name and URLs, another index gives another id."""
     same = derive_member_id("n", ["http://h:1"], index=index)
 
@@ -96,7 +96,7 @@ def test_a_returning_name_gets_another_id(index, other):
 
 
 @given(st.lists(st.integers(1, 2**64 - 3), min_size=1, max_size=9, unique=True), st.randoms())
-def test_the_cluster_id_does_not_depend_on_order(ids, random):
+def test_cluster_id_does_not_depend_on_member_order(ids, random):
     """However the members are listed, they begin the same cluster."""
     shuffled = ids.copy()
     random.shuffle(shuffled)

@@ -14,7 +14,7 @@ def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
 
 
 @pytest.mark.parametrize("charset", [UTF8, *WIDE_CHARSETS], ids=lambda each: each.name)
-def test_sentinel_query_result_is_found_in_the_reply_stream_at_any_read_size(
+def test_end_marker_query_result_is_found_in_the_reply_stream_at_any_read_size(
     charset: Charset,
 ) -> None:
     name = "0123456789abcdef"

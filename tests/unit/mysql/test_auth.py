@@ -14,7 +14,9 @@ SALT = auth.make_salt(bytes(range(20)))
 
 
 @given(passwords, passwords, salts)
-def test_native_passwords(password: bytes, other: bytes, salt: bytes) -> None:
+def test_native_password_scramble_verifies_only_with_the_right_password(
+    password: bytes, other: bytes, salt: bytes
+) -> None:
     """A scramble opens exactly the digest of its password."""
     scramble = native_scramble(password, salt)
     digest = auth.native_digest(password)
@@ -27,7 +29,9 @@ def test_native_passwords(password: bytes, other: bytes, salt: bytes) -> None:
 
 
 @given(passwords, passwords, salts)
-def test_sha2_fast_path(password: bytes, other: bytes, salt: bytes) -> None:
+def test_caching_sha2_scramble_verifies_only_with_the_right_password(
+    password: bytes, other: bytes, salt: bytes
+) -> None:
     """A scramble opens exactly the cached digest of its password."""
     scramble = sha2_scramble(password, salt)
     digest = auth.sha2_fast_digest(password)
@@ -46,7 +50,7 @@ def test_an_empty_password_never_authenticates() -> None:
 
 @settings(max_examples=20)
 @given(passwords, salts)
-def test_rsa_exchange(password: bytes, salt: bytes) -> None:
+def test_rsa_encrypted_password_is_decrypted(password: bytes, salt: bytes) -> None:
     """What a client encrypts with the public key and the salt is decrypted."""
     ciphertext = encrypt_password(password, salt, KEY.public_pem)
 
@@ -54,7 +58,7 @@ def test_rsa_exchange(password: bytes, salt: bytes) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_garbage_is_no_password(ciphertext: bytes) -> None:
+def test_decrypt_password_returns_none_for_invalid_ciphertext(ciphertext: bytes) -> None:
     """Bytes that our key did not encrypt give None, nothing is raised."""
     assert auth.decrypt_password(ciphertext, SALT, KEY) is None
 
@@ -79,7 +83,7 @@ def test_password_verifier_round_trips_and_accepts_only_its_own_password() -> No
     assert not verifier.check_password(b"hunter3")
 
 
-def test_password_verifier_without_a_native_password_hash_loads_without_that_hash() -> None:
+def test_password_verifier_loads_without_a_native_password_hash() -> None:
     """Users that no old replica needs have no unsalted hash stored."""
     verifier = auth.make_verifier(b"hunter2", salt=SALT, native=False)
 
@@ -106,6 +110,6 @@ def test_make_verifier_rejects_passwords_that_no_client_could_send(password: byt
 
 
 @given(st.binary(min_size=20, max_size=20))
-def test_salts_have_no_nul(randomness: bytes) -> None:
+def test_auth_salt_contains_only_nonzero_7_bit_bytes(randomness: bytes) -> None:
     """The salt travels NUL-terminated in 7-bit bytes."""
     assert all(1 <= byte <= 127 for byte in auth.make_salt(randomness))

@@ -82,7 +82,7 @@ def test_binlog_name_in_a_dump_command_ends_at_the_first_nul(name: bytes, meant:
 
 
 @given(st.integers(0, 2**64 - 1), st.integers(0, 7), st.binary(max_size=80))
-def test_gtid_dumps_round_trip(position: int, flags: int, gtid_set: bytes) -> None:
+def test_com_binlog_dump_gtid_round_trips(position: int, flags: int, gtid_set: bytes) -> None:
     """Positions are 64 bits wide and the set is carried as it came."""
     command = BinlogDumpGtid(
         file="binlog.000001",
@@ -145,7 +145,9 @@ def test_truncated_commands_are_malformed(payload: bytes) -> None:
 
 
 @given(st.binary(max_size=60), st.booleans())
-def test_garbage_never_raises_anything_else(payload: bytes, attributes: bool) -> None:
+def test_decoding_a_random_command_raises_only_protocol_error(
+    payload: bytes, attributes: bool
+) -> None:
     """Any bytes are a command or a ProtocolError."""
     with contextlib.suppress(ProtocolError):
         decode(payload, ATTRIBUTES if attributes else Capability.PROTOCOL_41)

@@ -37,7 +37,9 @@ FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGI
     ),
     cut=st.integers(0, 12000),
 )
-def test_frames_round_trip(each: Codec, data: bytes, cut: int) -> None:
+def test_compressed_frames_round_trip_across_partial_reads(
+    each: Codec, data: bytes, cut: int
+) -> None:
     """Whatever it is, and in whatever pieces it arrives."""
     frame = encode_frame(each, data, 0)
     reader = FrameReader(each)

@@ -62,7 +62,9 @@ texts = st.text(alphabet=st.characters(codec="utf-8", exclude_characters="\0"), 
     lenenc=st.booleans(),
     secure=st.booleans(),
 )
-def test_handshake_answers_round_trip(user, scramble, database, plugin, attributes, lenenc, secure):
+def test_handshake_response_round_trips_for_any_capability_flags(
+    user, scramble, database, plugin, attributes, lenenc, secure
+):
     """The form follows the client's own flags, whichever they are."""
     flags = Capability.PROTOCOL_41 | Capability.CONNECT_WITH_DB | Capability.PLUGIN_AUTH
     flags |= Capability.CONNECT_ATTRS
@@ -117,7 +119,7 @@ def test_malformed_handshake_responses_raise_error_1043(payload: bytes) -> None:
 
 
 @given(st.binary(max_size=120))
-def test_random_answers_never_raise_anything_else(payload: bytes) -> None:
+def test_decoding_random_handshake_packets_raises_only_protocol_error(payload: bytes) -> None:
     """Garbage in place of an answer gives an answer or a ProtocolError."""
     with contextlib.suppress(ProtocolError):
         decode_handshake_response(payload)

@@ -22,7 +22,9 @@ def packets_of(data: bytes, reader: PacketReader) -> list[Packet]:
 
 
 @given(st.lists(st.binary(max_size=50), max_size=8), st.lists(st.integers(0, 400), max_size=20))
-def test_packets_do_not_depend_on_how_bytes_arrive(payloads: list[bytes], cuts: list[int]) -> None:
+def test_packet_reader_returns_the_same_payloads_however_the_input_is_split(
+    payloads: list[bytes], cuts: list[int]
+) -> None:
     """Any split of the bytes gives the same payloads, in order."""
     data, sequence = b"", 250  # wraps inside longer examples
     for payload in payloads:

@@ -178,7 +178,7 @@ def test_connection_attributes_of_64_kib_are_accepted() -> None:
     assert conn.send_error(caught.value)[3] == 2
 
 
-def test_native_password_client_without_a_scramble_gets_an_auth_switch_with_same_salt() -> None:
+def test_native_password_client_that_sends_no_scramble_gets_an_auth_switch() -> None:
     """A client that names the native plugin and sends no scramble is asked for one."""
     conn = connection()
     scramble = native_scramble(PASSWORD, SALT)
@@ -231,7 +231,7 @@ def test_sha2_client_gets_an_auth_switch_when_the_greeting_names_native_password
     assert sent[0][4:] == b"\xfe" + SHA2.encode() + b"\0" + SALT + b"\0"
 
 
-def test_native_login_over_tls_returns_a_password_based_proof_of_the_certificate() -> None:
+def test_native_password_login_over_tls_lets_the_client_verify_the_certificate() -> None:
     """OK tells it to who logs in by the native plugin through TLS, and to nobody else."""
     request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=255)
     fingerprint = bytes(range(32))
@@ -493,7 +493,7 @@ SCRIPT = (
 
 
 @given(st.lists(st.integers(0, len(SCRIPT)), max_size=30))
-def test_events_do_not_depend_on_how_bytes_arrive(cuts: list[int]) -> None:
+def test_server_protocol_emits_the_same_events_however_the_input_is_split(cuts: list[int]) -> None:
     """A whole conversation in any pieces gives the same events."""
     bounds = sorted({0, len(SCRIPT), *cuts})
     chunks = [SCRIPT[a:b] for a, b in itertools.pairwise(bounds)]
@@ -505,7 +505,7 @@ def test_events_do_not_depend_on_how_bytes_arrive(cuts: list[int]) -> None:
 
 @settings(max_examples=200)
 @given(st.data())
-def test_garbage_is_answered_by_one_error_at_most(data: st.DataObject) -> None:
+def test_corrupted_client_input_causes_at_most_one_protocol_error(data: st.DataObject) -> None:
     """Bytes changed, cut and added anywhere raise nothing but the protocol's own error."""
     script = bytearray(SCRIPT)
     for _ in range(data.draw(st.integers(1, 4))):
@@ -524,7 +524,7 @@ def test_garbage_is_answered_by_one_error_at_most(data: st.DataObject) -> None:
 
 
 @given(st.binary(max_size=80), st.integers(0, 3))
-def test_random_packets_raise_nothing_else(payload: bytes, sequence: int) -> None:
+def test_random_client_packets_raise_no_unexpected_exception(payload: bytes, sequence: int) -> None:
     """Well-framed garbage too."""
     conversation([packet(payload, 1) + packet(payload, sequence)])
 

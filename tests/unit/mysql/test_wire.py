@@ -28,7 +28,7 @@ def test_length_encoded_integers_take_the_shortest_form(value: int, size: int) -
 
 
 @given(st.binary(max_size=300).filter(lambda data: b"\0" not in data), st.binary(max_size=300))
-def test_strings_round_trip(text: bytes, data: bytes) -> None:
+def test_nul_terminated_and_length_encoded_strings_round_trip(text: bytes, data: bytes) -> None:
     """NUL-terminated and length-encoded strings follow each other without loss."""
     written = (
         PayloadWriter()
@@ -45,7 +45,7 @@ def test_strings_round_trip(text: bytes, data: bytes) -> None:
 
 
 @given(st.binary(max_size=40), st.integers(0, 5))
-def test_reading_garbage_stays_inside_the_packet(data: bytes, kind: int) -> None:
+def test_field_reader_never_reads_past_the_end_of_the_packet(data: bytes, kind: int) -> None:
     """Whatever the bytes, a read gives bytes of the packet or a MalformedPacketError."""
     reader = PayloadFieldReader(data)
     reads = [

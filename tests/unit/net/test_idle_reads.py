@@ -41,25 +41,25 @@ def run(scene):
     return trio.run(limited, clock=IdleReadingClock(trio.abc.Instrument()))
 
 
-def test_socket_reads_in_the_event_loop_continue_until_the_callback_wakes_the_task(wire):
+def test_event_loop_keeps_reading_a_socket_until_the_callback_wakes_its_task(wire):
     wire.far.send(b"abcd")
     assert run(lambda: wire.wait(lambda: wire.taken != b"abc")) is False
     assert wire.taken == b"abc"
 
 
-def test_idle_reads_are_disabled_when_trio_runs_with_a_different_clock(wire):
+def test_inline_socket_reads_are_disabled_when_trio_uses_a_custom_clock(wire):
     wire.far.send(b"a")
     assert trio.run(wire.wait, lambda: True) is True
     assert wire.taken == b""
 
 
-def test_idle_reads_on_a_busy_socket_yield_to_trio_after_a_limit(wire):
+def test_inline_reads_of_a_busy_socket_yield_to_trio_after_a_limit(wire):
     wire.far.send(bytes(3 * CONSECUTIVE_READS_MAX))
     assert run(lambda: wire.wait(lambda: True)) is True
     assert len(wire.taken) == CONSECUTIVE_READS_MAX
 
 
-def test_idle_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):
+def test_socket_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):
     scope = trio.CancelScope()
 
     def fail():
@@ -76,7 +76,7 @@ def test_idle_read_callback_error_is_raised_even_if_the_task_is_cancelled(wire):
     assert wire.taken == b"a"
 
 
-def test_idle_read_is_skipped_for_a_task_cancelled_by_another_callback(wire):
+def test_socket_read_callback_is_skipped_if_another_callback_cancelled_its_task(wire):
     other = Wire()
 
     async def scene():
@@ -91,7 +91,7 @@ def test_idle_read_is_skipped_for_a_task_cancelled_by_another_callback(wire):
     assert wire.taken + other.taken == b"a"
 
 
-def test_timers_threads_and_socket_close_wake_the_loop_during_idle_reads(wire):
+def test_timers_threads_and_socket_close_interrupt_inline_socket_reads(wire):
     async def scene():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wire.wait, lambda: True)
@@ -103,7 +103,7 @@ def test_timers_threads_and_socket_close_wake_the_loop_during_idle_reads(wire):
         run(scene)
 
 
-def test_idle_read_callback_runs_in_its_tasks_contextvars_context(wire):
+def test_socket_read_callback_runs_in_the_context_of_its_task(wire):
     channel, seen = contextvars.ContextVar("channel"), []
 
     async def scene():

@@ -192,7 +192,7 @@ async def test_bootstrap_can_be_repeated_while_the_log_is_empty(directory):
         ),
     ],
 )
-async def test_bootstrap_fails_if_a_peer_reports_lost_data_another_cluster_or_a_removal(
+async def test_bootstrap_fails_if_peers_report_data_loss_a_different_cluster_or_removal(
     directory, answer, error, complaint
 ):
     """Lost data, another cluster, a removal: one peer that says so is enough."""
@@ -201,7 +201,9 @@ async def test_bootstrap_fails_if_a_peer_reports_lost_data_another_cluster_or_a_
     assert directory.identity is None
 
 
-async def test_replaced_member_joins_even_with_initial_cluster_state_new(directory):
+async def test_replaced_member_joins_the_existing_cluster_despite_initial_cluster_state_new(
+    directory,
+):
     """Under its new id, whatever a member that lags says about the old one; but only once."""
     old = CLUSTER.named("a")
     new = replace(old, id=77, learner=True, promote=True)
@@ -228,7 +230,7 @@ async def test_bootstrap_detects_two_nodes_with_the_same_name(directory):
     assert (await prepared(directory, config, ask=answers())).path == "start"
 
 
-async def test_bootstrap_proceeds_if_no_peer_has_seen_this_members_log(directory):
+async def test_bootstrap_proceeds_if_no_peer_has_seen_this_member_before(directory):
     """Peers of the same cluster that never heard of this member's log are no reason to stop."""
     ask = answers(h2=answer_of(CLUSTER, bootstrapped={CLUSTER.named("b").id}))
 
@@ -389,7 +391,7 @@ async def test_a_restart_uses_the_members_on_disk_and_ignores_the_initial_cluste
     assert any("ignored" in note for note in found.notes)
 
 
-async def test_node_restarted_before_applying_any_entry_starts_with_only_the_cluster_id(directory):
+async def test_node_restarted_before_applying_any_entry_knows_only_the_cluster_id(directory):
     """A joiner that crashed early knows its cluster's id and nothing else, which is enough."""
     directory.set_identity(identity_of("a"))
     write_something(directory)
@@ -420,7 +422,7 @@ async def test_joining_node_restarted_while_catching_up_keeps_the_newer_member_l
     assert (found.cluster, found.expected_membership) == (CLUSTER, GROWN)
 
 
-async def test_joiner_restarted_with_an_empty_log_joins_again_under_the_same_id(directory):
+async def test_joining_node_restarted_with_an_empty_log_keeps_its_member_id(directory):
     """As itself, whatever initial-cluster says; not if it took part and has lost its log."""
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
     alone = BootstrapConfig(
@@ -535,7 +537,7 @@ async def test_bootstrap_starts_over_after_a_torn_first_log_write(directory):
     ("term", "last", "stale"),
     [(5, 10, True), (4, 99, True), (5, 11, False), (6, 1, False)],
 )
-async def test_stale_data_directory_is_detected_from_the_leaders_acknowledged_index(
+async def test_stale_data_directory_is_detected_from_the_index_acknowledged_to_the_leader(
     term, last, stale
 ):
     """A leader that still runs knows what was acknowledged to it; another cluster's does not."""

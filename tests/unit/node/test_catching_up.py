@@ -56,7 +56,7 @@ async def leader(nursery, next_to_apply):
     return bench.node
 
 
-async def test_low_disk_space_delays_catch_up_entries_but_not_new_entries(nursery, autojump_clock):
+async def test_low_disk_space_delays_backlog_entries_but_not_new_entries(nursery, autojump_clock):
     bench = await follower(nursery)
     bench.node.intake.must_wait = lambda _size: True
     bench.append(LOG[0])
@@ -70,7 +70,7 @@ async def test_low_disk_space_delays_catch_up_entries_but_not_new_entries(nurser
 
 
 @pytest.mark.parametrize("learner", [1, 4])
-async def test_an_apply_backlog_is_reported_and_delays_appends_only_on_a_learner(
+async def test_slow_applying_is_reported_but_delays_appends_only_on_a_learner(
     nursery, autojump_clock, learner
 ):
     applies = trio.Event()

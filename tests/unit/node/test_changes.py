@@ -124,7 +124,7 @@ def moves():
 
 
 @given(st.lists(moves(), max_size=20))
-def test_the_core_and_the_membership_agree(history):
+def test_raft_core_and_cluster_membership_agree_after_any_conf_changes(history):
     """What the membership accepts the core accepts, and both come to the same configuration."""
     cluster = Cluster(cluster_id=7)
     raw = RawNode(RaftConfig(id=1, storage=MemoryStorage(), random=Random(1)))
@@ -161,7 +161,7 @@ def test_an_empty_conf_change_is_not_a_member_change():
     assert to_member_change(ConfChangeV2(), CLUSTER) is None
 
 
-async def test_a_proposal_is_lost_if_its_index_is_committed_in_another_term():
+async def test_proposal_fails_if_its_index_is_committed_in_another_term():
     """The same index in another term is another entry: the proposal is known to be lost."""
     proposals = Proposals()
     mine = proposals.add(index=5, term=2, data_bytes=10)

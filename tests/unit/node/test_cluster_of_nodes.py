@@ -356,7 +356,7 @@ async def test_a_member_removed_while_down_learns_of_it_and_stops():
         assert result.told_by in (cluster.ids["a"], cluster.ids["b"])
 
 
-async def test_the_leader_hands_over_before_it_is_removed():
+async def test_leader_transfers_leadership_before_its_own_removal():
     """Asked to remove itself the leader transfers and names its successor, who removes it."""
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
@@ -628,7 +628,7 @@ async def test_back_to_back_membership_changes_all_succeed():
         assert len(leader.node.cluster.removed) == 30
 
 
-async def test_membership_change_right_after_an_election_waits_for_peer_liveness_and_succeeds():
+async def test_membership_change_right_after_an_election_waits_for_peers_and_succeeds():
     """Asked the moment it leads it has heard from hardly anybody: the change is made all the same,
     a removal, a promotion and a replacement."""
     async with loopback_cluster("a", "b", "c", "d", "e") as cluster:
@@ -823,7 +823,7 @@ async def test_leadership_transfer_skips_an_unhealthy_member(avoided, is_asked):
         assert (await cluster.wait_leader(other_than="a")).name != avoided
 
 
-async def test_leader_with_a_full_disk_that_regains_leadership_hands_it_to_a_third_member():
+async def test_reelected_leader_with_a_full_disk_transfers_leadership_to_a_third_member():
     """Members of earlier versions do not say that their disks are full too."""
     async with loopback_cluster("a", "b", "c") as cluster:
         node = (await cluster.elect("a")).node

@@ -8,7 +8,7 @@ def declines(gate: BulkCopyMessageFilter) -> bool:
     return gate.filter_outgoing_messages([Message(MessageType.HEARTBEAT_RESP)])[0].reject
 
 
-def test_far_behind_member_rejects_raft_appends_only_if_bulk_log_copy_is_enabled() -> None:
+def test_lagging_member_rejects_raft_appends_only_when_it_can_copy_the_log_in_bulk() -> None:
     gate = BulkCopyMessageFilter(lambda: 50)
     gate.entries_min = 100
     assert gate.admits_message(Message(MessageType.APP, commit=149)) and not declines(gate)
@@ -18,7 +18,7 @@ def test_far_behind_member_rejects_raft_appends_only_if_bulk_log_copy_is_enabled
     assert not gate.is_engaged
 
 
-def test_a_member_copying_its_index_acknowledges_and_votes_but_does_not_campaign() -> None:
+def test_member_copying_a_peers_database_can_vote_but_does_not_start_elections() -> None:
     gate = BulkCopyMessageFilter(lambda: 5000)
     gate.entries_min = 100
     with gate.pause_applying_during_copy():

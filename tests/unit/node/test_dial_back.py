@@ -73,7 +73,7 @@ async def test_joining_node_answers_no_rpc_except_the_reachability_check(nursery
     assert (await call_url(url, "cluster-key", timeout_seconds=5)).status == 404
 
 
-async def test_replacement_node_must_prove_its_secret_at_the_members_peer_url(nursery):
+async def test_replacement_node_must_prove_its_identity_at_the_members_peer_url(nursery):
     """What its port shows to anybody is not enough. A member with a new name is not dialled."""
     token = dial_back_token(b"secret")
     member = Member(id=4, name="n4", peer_urls=(await joiner(nursery, token=token),), learner=True)

@@ -128,7 +128,7 @@ def test_rule_01_snapshot_is_retried_while_temporarily_unavailable():
     assert cluster[3].applied == cluster[1].applied
 
 
-def test_rule_01_a_snapshot_whose_membership_lacks_the_receiver_is_ignored():
+def test_rule_01_snapshot_is_ignored_by_a_node_that_is_not_in_its_membership():
     """It is ignored: so whoever makes one must take the membership of now, not of its index."""
     cluster = behind_the_start()
     disk = cluster.hosts[1].disk
@@ -155,7 +155,7 @@ def test_rule_01_log_store_has_no_snapshot_until_a_snapshot_source_is_set(tmp_pa
 # 2. A conf change applied late must not undo a snapshot
 
 
-def test_rule_02_conf_change_at_or_below_the_membership_index_is_ignored():
+def test_rule_02_already_applied_conf_change_is_ignored():
     """The core starts from the index that its membership is of, which may be above what is applied;
     what is applied later and lies below it changes nothing.
     """
@@ -198,7 +198,7 @@ async def test_rule_02_raft_core_receives_the_log_index_of_each_conf_change(
 async def test_rule_03_the_leader_is_not_removed(nursery, autojump_clock):
     """It asks another to take over, and proposes nothing; when nobody does, it is an error.
 
-    More: test_cluster_of_nodes.py::test_the_leader_hands_over_before_it_is_removed.
+    More: test_cluster_of_nodes.py::test_leader_transfers_leadership_before_its_own_removal.
     """
     bench = Bench()
     await lead(bench, nursery)
@@ -336,7 +336,8 @@ async def test_rule_07_a_lost_append_makes_the_leader_probe_the_follower(nursery
 async def test_rule_08_log_writes_stay_ordered_and_responses_wait_for_them(nursery, autojump_clock):
     """Appends that wait for one disk become one write in their order; then each is acknowledged.
 
-    More: test_writes.py, test_node.py::test_an_acknowledgement_waits_for_the_disk.
+    More: test_writes.py,
+    test_raft_driver.py::test_append_is_acknowledged_only_after_it_is_written_to_disk.
     """
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -519,7 +520,7 @@ async def test_rule_10_in_flight_appends_to_a_follower_are_bounded(nursery, auto
 def test_rule_11_duplicate_binlog_batch_does_not_change_the_relay_state():
     """The same session and sequence at another index changes nothing, byte for byte.
 
-    More: test_relay_state.py::test_only_the_valid_session_and_the_next_sequence_count.
+    More: test_relay_state.py::test_event_batch_with_stale_session_or_wrong_sequence_is_ignored.
     """
     state = RelayState()
     state.apply(1, session_command())
@@ -562,7 +563,7 @@ async def test_rule_12_leader_is_ready_only_after_applying_an_entry_of_its_own_t
 ):
     """An elected leader that has not committed anything yet is not ready.
 
-    More: test_node.py::test_leadership_counts_from_an_entry_of_its_own_term.
+    More: test_raft_driver.py::test_new_leader_is_ready_only_after_applying_an_entry_of_its_term.
     """
     bench = Bench(entries=[Entry(1, index, data=b"x") for index in range(1, 4)], applied=1)
     nursery.start_soon(bench.node.run)
@@ -620,7 +621,7 @@ async def test_rule_12_leader_steps_down_before_replying_in_a_higher_term(nurser
 async def test_rule_12_only_the_leader_pulls_binlogs_from_the_source(nursery):
     """No source is looked at before leadership, nor after it.
 
-    More: test_receiver.py::test_a_new_leader_resumes_by_itself.
+    More: test_receiver.py::test_receiver_stops_on_leadership_loss_and_resumes_on_reelection.
     """
     node = SoloNode()
     receiver = BinlogReceiver(
@@ -685,7 +686,7 @@ def test_rule_13_hard_state_and_entries_share_a_sync(tmp_path):
 async def test_rule_13_vote_is_persisted_before_it_is_sent(nursery, autojump_clock, vote):
     """Also for a term that is known already: then only the vote is new.
 
-    More: test_node.py::test_a_vote_waits_for_the_disk.
+    More: test_raft_driver.py::test_vote_is_sent_only_after_it_is_written_to_disk.
     """
     bench = Bench()
     durable = []

@@ -28,7 +28,7 @@ def after(*waits: float, is_learner: bool = False) -> tuple[LagEstimate, float]:
         ((0, 6, 3), False),
     ],
 )
-def test_lag_threshold_for_becoming_caught_up_is_stricter_than_for_staying_caught_up(
+def test_lagging_member_must_pass_a_stricter_threshold_to_count_as_caught_up(
     waits: tuple[float, ...], *, has_caught_up: bool
 ) -> None:
     evidence, now = after(*waits)

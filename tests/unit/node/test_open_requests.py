@@ -110,7 +110,7 @@ async def transferring(nursery):
     return bench
 
 
-async def test_timeout_now_is_resent_until_the_leadership_transfer_is_aborted(
+async def test_timeout_now_message_is_resent_until_the_leadership_transfer_is_aborted(
     nursery, autojump_clock
 ):
     """It ignores the request while a membership change is not applied there, such as its own."""
@@ -123,7 +123,7 @@ async def test_timeout_now_is_resent_until_the_leadership_transfer_is_aborted(
     assert bench.node.role == "leader"
 
 
-async def test_timeout_now_is_not_sent_to_a_transfer_target_that_lacks_entries(
+async def test_leadership_transfer_message_is_not_sent_to_a_target_that_lacks_entries(
     nursery, autojump_clock
 ):
     """Not with the request of an earlier transfer either: it would depose the leader and lose."""

@@ -27,7 +27,7 @@ async def pass_on(newcomer, peer):
 
 
 @pytest.mark.parametrize("kind", ["HEARTBEAT", "PRE_VOTE"])
-async def test_raft_reply_from_a_node_with_an_empty_log_does_not_mark_it_as_bootstrapped(
+async def test_member_with_an_empty_log_is_not_marked_bootstrapped_by_its_raft_reply(
     nursery, autojump_clock, kind
 ):
     newcomer, peer = await newcomer_and_peer(nursery)
@@ -39,7 +39,7 @@ async def test_raft_reply_from_a_node_with_an_empty_log_does_not_mark_it_as_boot
     assert not peer.peers.is_known_to_have_log(NEWCOMER)
 
 
-async def test_read_index_request_from_a_node_with_an_empty_log_does_not_mark_it_bootstrapped(
+async def test_member_with_an_empty_log_is_not_marked_bootstrapped_by_a_read_index_request(
     nursery, autojump_clock
 ):
     """An original voter asks for a read index as soon as it knows a leader."""

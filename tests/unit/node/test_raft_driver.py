@@ -69,7 +69,7 @@ async def test_a_long_process_stall_does_not_trigger_an_election(nursery, mock_c
     assert MessageType.VOTE not in bench.transport.kinds()
 
 
-async def test_an_acknowledgement_waits_for_the_disk(nursery, autojump_clock):
+async def test_append_is_acknowledged_only_after_it_is_written_to_disk(nursery, autojump_clock):
     """While a write hangs, heartbeats are answered; the append is acknowledged only after it."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -91,7 +91,7 @@ async def test_an_acknowledgement_waits_for_the_disk(nursery, autojump_clock):
     assert bench.disk.entries == [Entry(1, 1, data=b"x")]
 
 
-async def test_a_vote_waits_for_the_disk(nursery, autojump_clock):
+async def test_vote_is_sent_only_after_it_is_written_to_disk(nursery, autojump_clock):
     """No vote leaves before term and vote are durable."""
     bench = Bench()
     nursery.start_soon(bench.node.run)
@@ -183,7 +183,7 @@ def replacing(index, old, new):
     return Entry(1, index, EntryType.CONF_CHANGE_V2, to_conf_change(change).encode())
 
 
-async def test_member_replacement_stays_in_joint_configuration_until_the_leave_entry(
+async def test_member_replacement_stays_in_joint_consensus_until_the_leave_entry_is_applied(
     nursery, autojump_clock
 ):
     """Both halves are on the disk, and a restart goes on with both; then the old one is removed."""
@@ -213,9 +213,7 @@ async def test_member_replacement_stays_in_joint_configuration_until_the_leave_e
     assert again.node._raw.conf_state == ConfState(voters=(1, 2, 9))
 
 
-async def test_the_only_incoming_voter_of_a_joint_configuration_does_not_elect_itself(
-    nursery, autojump_clock
-):
+async def test_sole_new_voter_cannot_elect_itself_during_joint_consensus(nursery, autojump_clock):
     """While the old half still counts, the only voter of the new one waits as any follower does."""
     learner = Member(id=1, name="n1", peer_urls=("http://h:1",), learner=True)
     voter = Member(id=2, name="n2", peer_urls=("http://h:2",))
@@ -270,7 +268,9 @@ async def test_node_stops_after_applying_its_own_removal(autojump_clock):
     assert list(bench.disk.members.removed) == [1]
 
 
-async def test_leadership_counts_from_an_entry_of_its_own_term(nursery, autojump_clock):
+async def test_new_leader_is_ready_only_after_applying_an_entry_of_its_term(
+    nursery, autojump_clock
+):
     """While a new leader still applies what others had committed, it is not ready."""
     old = [Entry(1, index, data=b"x" * 100) for index in range(1, 4)]
     bench = Bench(entries=old, apply_bytes_max=50)  # one entry at a time
@@ -293,7 +293,7 @@ async def test_leadership_counts_from_an_entry_of_its_own_term(nursery, autojump
     assert bench.node.leadership.term == 2
 
 
-async def test_state_machine_finishes_deferred_steps_before_the_next_entries_are_applied(
+async def test_state_machine_finishes_deferred_work_before_applying_more_entries(
     nursery, autojump_clock
 ):
     """In turns of the event loop of their own."""
@@ -392,7 +392,7 @@ def test_at_startup_the_commit_index_is_raised_to_the_applied_index():
         initial_hard_state(HardState(3, 2, 9), applied=7, log=log)
 
 
-async def test_a_sole_voter_campaigns_once_while_its_disk_is_slow(nursery, autojump_clock):
+async def test_sole_voter_starts_only_one_election_while_its_disk_is_slow(nursery, autojump_clock):
     """Its vote for itself waits for the disk, however long; no tick begins the election anew."""
     bench = Bench(members=(1,))
     bench.runner.close()
@@ -405,7 +405,7 @@ async def test_a_sole_voter_campaigns_once_while_its_disk_is_slow(nursery, autoj
     assert bench.node.role == "leader"
 
 
-async def test_heartbeat_commit_index_beyond_the_local_log_raises_stale_directory_error(
+async def test_heartbeat_with_a_commit_index_past_the_log_end_signals_a_stale_data_directory(
     autojump_clock,
 ):
     """Its heartbeat commits what this member had acknowledged: an older copy was put back."""
@@ -417,7 +417,7 @@ async def test_heartbeat_commit_index_beyond_the_local_log_raises_stale_director
         await bench.node.run()
 
 
-async def test_a_promoted_learner_campaigns_on_timeout_now_once_its_promotion_is_applied(
+async def test_learner_accepts_leadership_transfer_once_its_promotion_is_applied(
     nursery, autojump_clock
 ):
     """The first request to lead may come while the promotion is not applied yet."""

@@ -349,7 +349,7 @@ async def test_an_unreadable_snapshot_is_not_installed(nursery, autojump_clock, 
     assert node.applied == 50
 
 
-async def test_snapshot_is_acknowledged_but_not_installed_if_the_log_has_its_entry(
+async def test_snapshot_of_entries_already_in_the_log_is_acknowledged_but_not_installed(
     nursery, autojump_clock
 ):
     """It is answered for, and nothing is thrown away."""

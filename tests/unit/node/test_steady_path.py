@@ -84,7 +84,7 @@ def appends(bench):
     return [(each.to, len(each.entries), each.commit) for each in sent]
 
 
-async def test_follower_acknowledges_an_append_synchronously_without_yielding_to_other_tasks(
+async def test_follower_acknowledges_an_append_without_yielding_to_the_event_loop(
     nursery, mock_clock
 ):
     """No other task has to run."""
@@ -189,7 +189,9 @@ async def test_entries_are_not_applied_while_the_disk_is_full(nursery, mock_cloc
     assert bench.machine.data == [b"x"]
 
 
-async def test_follower_acknowledges_a_probe_but_not_a_commit_only_append(nursery, mock_clock):
+async def test_follower_acknowledges_a_probe_but_not_an_append_that_only_advances_commit(
+    nursery, mock_clock
+):
     """The leader probes with the same message if it has lost the acknowledgement."""
     bench = await follower(nursery, Writer())
     bench.append(FIRST)
@@ -200,7 +202,9 @@ async def test_follower_acknowledges_a_probe_but_not_a_commit_only_append(nurser
     assert acknowledged(bench) == [2, 2]
 
 
-async def test_commit_notifies_the_proposer_then_followers_then_local_readers(nursery, mock_clock):
+async def test_commit_notifies_the_proposer_first_then_followers_then_local_readers(
+    nursery, mock_clock
+):
     """A member without readers learns the commit index with the next message."""
     bench = await leader(nursery, Writer())
     seen = []
@@ -296,7 +300,7 @@ async def test_leader_with_slow_disk_writes_stays_on_the_fast_path(nursery, mock
         assert bench.node.write_seconds == pytest.approx(0.1)
 
 
-async def test_fast_path_proposal_is_accepted_right_after_a_slow_path_proposal_is_applied(
+async def test_fast_path_accepts_a_proposal_right_after_a_slow_path_proposal_is_applied(
     nursery, mock_clock
 ):
     """It may run before the loop, which was woken by the same entry."""
@@ -309,7 +313,9 @@ async def test_fast_path_proposal_is_accepted_right_after_a_slow_path_proposal_i
     assert bench.node.propose_on_fast_path(b"y", lambda _: None)
 
 
-async def test_follower_resumes_inline_log_writes_right_after_a_threaded_write(nursery, mock_clock):
+async def test_follower_returns_to_inline_log_writes_after_a_write_in_a_worker_thread(
+    nursery, mock_clock
+):
     """An entry that arrives during a write of the general path does not follow it there."""
     writer = Writer()
     bench = await follower(nursery, writer)
@@ -427,7 +433,7 @@ async def _play(steps, *, leads, writer):
 
 
 @given(_STEPS, st.booleans())
-def test_both_paths_reach_the_same_state_log_and_frames(steps, leads):
+def test_fast_and_general_raft_paths_produce_the_same_state_log_and_messages(steps, leads):
     """Whatever the peers send, and whichever writes are late."""
     general, steady = (
         trio.run(lambda each=writer: _play(steps, leads=leads, writer=each), clock=MockClock())

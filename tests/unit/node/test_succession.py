@@ -25,7 +25,7 @@ def turns(member_id, voters):
 
 
 @given(st.sets(st.integers(1, 9), max_size=7))
-def test_no_two_members_campaign_at_the_same_moment(voters):
+def test_each_voter_gets_distinct_early_election_times(voters):
     """Each voter has several turns, the others and the leader that ended have none."""
     by_member = {member_id: turns(member_id, voters | {LEADER}) for member_id in range(1, 10)}
     every = [at for found in by_member.values() for at in found]

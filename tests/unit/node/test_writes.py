@@ -49,7 +49,7 @@ def written(log, entries):
 
 
 @given(appends())
-def test_one_write_leaves_what_many_would(messages):
+def test_batched_log_write_has_the_same_effect_as_separate_writes(messages):
     """The log, the hard state and the responses are those of the writes one by one."""
     wanted_log, wanted_state = [], HardState()
     for message in messages:

@@ -26,7 +26,9 @@ def changer(configuration: Configuration, progress: dict[int, Progress]) -> Chan
 
 
 @given(st.lists(changes, max_size=8))
-def test_any_sequence_of_changes(sequence: list[ConfChangeV2]) -> None:
+def test_any_sequence_of_conf_changes_is_atomic_and_keeps_quorums_overlapping(
+    sequence: list[ConfChangeV2],
+) -> None:
     """A change works as a whole or leaves no trace; two configurations that follow each other share
     a voter in any pair of their quorums; a ConfState restores to the same configuration.
     """

@@ -48,7 +48,7 @@ def test_a_node_votes_only_once_per_term() -> None:
         cluster.restart(cluster.hosts[1])
 
 
-def test_a_node_that_knows_the_leader_of_a_term_does_not_vote_in_it() -> None:
+def test_node_that_knows_the_leader_grants_no_vote_in_the_same_term() -> None:
     """Also when it has not voted: its vote would be for nothing."""
     cluster = started()
     cluster.step(Message(MessageType.HEARTBEAT, 1, 2, term=5))
@@ -58,7 +58,7 @@ def test_a_node_that_knows_the_leader_of_a_term_does_not_vote_in_it() -> None:
     assert [message.reject for message in answers(cluster, 1)] == [True]
 
 
-def test_a_vote_waits_for_the_disk() -> None:
+def test_vote_is_sent_only_after_it_is_written_to_disk() -> None:
     """Nothing leaves before the vote is durable."""
     cluster = started()
     cluster.step(vote(MessageType.VOTE, 1, 2, term=5, log=(1, 3)))
@@ -183,7 +183,7 @@ def test_a_node_with_an_unapplied_conf_change_does_not_campaign() -> None:
     assert cluster[2].role is Role.CANDIDATE
 
 
-def test_a_node_that_installs_a_snapshot_does_not_campaign() -> None:
+def test_node_does_not_campaign_while_installing_a_snapshot() -> None:
     """Its log is not there yet."""
     cluster = started()
     cluster.elect(1)
@@ -314,7 +314,7 @@ def test_a_candidate_leads_only_when_its_own_vote_is_durable() -> None:
     assert cluster[1].role is Role.LEADER
 
 
-def test_a_follower_that_forgets_its_leader_grants_a_pre_vote_at_once() -> None:
+def test_follower_grants_a_pre_vote_immediately_after_forget_leader() -> None:
     """A follower that forgets its leader may grant a pre-vote at once."""
     cluster = started(check_quorum=True, pre_vote=True)
     cluster.elect(1)

@@ -320,7 +320,7 @@ def test_snapshot_older_than_the_commit_index_is_ignored() -> None:
     assert cluster[2]._raft.log.unstable.snapshot is None
 
 
-def test_a_snapshot_of_entries_already_in_the_log_only_moves_the_commit_index() -> None:
+def test_snapshot_of_entries_already_in_the_log_only_advances_the_commit_index() -> None:
     """The log is kept: what follows in it need not be sent again."""
     cluster = led()
     cluster[1].propose(b"a")
@@ -335,7 +335,7 @@ def test_a_snapshot_of_entries_already_in_the_log_only_moves_the_commit_index() 
     assert cluster[2]._raft.log.unstable.snapshot is None
 
 
-def test_snapshot_whose_membership_lacks_the_receiver_is_ignored() -> None:
+def test_snapshot_is_ignored_by_a_node_that_is_not_in_its_membership() -> None:
     """It would throw the node out of its own configuration."""
     cluster = led()
     foreign = Snapshot(50, 2, ConfState((1, 2)))
@@ -707,7 +707,7 @@ def test_a_joint_configuration_needs_both_majorities() -> None:
     assert cluster[1].committed == cluster[1].last_index
 
 
-def test_removing_a_voter_commits_entries_already_held_by_the_smaller_quorum() -> None:
+def test_removing_a_voter_commits_entries_that_the_smaller_quorum_already_has() -> None:
     """What the remaining members have is committed when the removal is applied."""
     cluster = led(nodes=4)
     removal = cluster[1].propose_conf_change(ConfChange(ConfChangeType.REMOVE_NODE, 4))

@@ -31,7 +31,7 @@ def log_of(*terms: int, stable: int = 0, start: int = 0, **options: int) -> Raft
 
 
 @given(st.integers(0, 6), st.integers(0, 6), st.integers(0, 3), st.data())
-def test_stable_and_unstable_are_one_sequence(
+def test_log_reads_span_stable_and_unstable_entries(
     stable: int, unstable: int, start: int, data: st.DataObject
 ) -> None:
     """Whatever lies in storage, terms and slices are those of the whole."""
@@ -54,7 +54,7 @@ def test_stable_and_unstable_are_one_sequence(
         assert sum(map(entry_size, taken[: len(some) + 1])) > limit
 
 
-def test_index_before_the_log_raises_compacted_and_after_it_raises_unavailable() -> None:
+def test_log_index_out_of_range_raises_compacted_or_unavailable() -> None:
     """Below it is compacted, above it unavailable; the entry before the first has a term."""
     log = log_of(2, 2, stable=1, start=5)
     assert log.term(5) == 1
@@ -72,7 +72,7 @@ def test_index_before_the_log_raises_compacted_and_after_it_raises_unavailable()
     ("term", "index", "expected"),
     [(2, 3, True), (3, 1, True), (2, 2, False), (1, 9, False), (2, 9, True)],
 )
-def test_is_up_to_date_compares_last_term_before_last_index(
+def test_log_up_to_date_check_compares_last_term_before_last_index(
     term: int, index: int, expected: bool
 ) -> None:
     """A higher last term wins, then the longer log (paper, 5.4.1)."""
@@ -108,7 +108,7 @@ def test_find_conflict_returns_the_first_entry_that_the_log_lacks(
         (9, 9, (9, 0)),  # not held: unknown
     ],
 )
-def test_find_conflict_by_term_skips_whole_terms(
+def test_log_conflict_search_skips_whole_terms(
     index: int, term: int, expected: tuple[int, int]
 ) -> None:
     """The highest place at or below that can match."""
@@ -165,7 +165,7 @@ def test_only_entries_of_the_current_term_are_committed_by_counting_replicas() -
     assert not log.maybe_commit(2, 3)
 
 
-def test_next_committed_limits_the_bytes_being_applied_at_once() -> None:
+def test_committed_entries_are_handed_out_in_batches_limited_by_bytes() -> None:
     """At most so many bytes are under way; the rest waits until some are applied."""
     size = entry_size(Entry(1, 1, data=b"x" * 10))
     log = log_of(1, 1, 1, 1, 1, max_applying_size=2 * size)
@@ -182,7 +182,7 @@ def test_next_committed_limits_the_bytes_being_applied_at_once() -> None:
     assert [entry.index for entry in log.next_committed(allow_unstable=True)] == [4, 5]
 
 
-def test_next_committed_pauses_after_a_partial_batch_until_it_is_applied() -> None:
+def test_next_batch_of_committed_entries_waits_until_a_partial_batch_is_applied() -> None:
     """After a limited page nothing more is handed out before something was applied."""
     size = entry_size(Entry(1, 1, data=b"x" * 10))
     log = log_of(1, 1, 1, max_applying_size=3 * size)
@@ -193,7 +193,7 @@ def test_next_committed_pauses_after_a_partial_batch_until_it_is_applied() -> No
     assert log.has_next_committed(allow_unstable=True)
 
 
-def test_next_committed_returns_unstable_entries_only_with_allow_unstable() -> None:
+def test_unpersisted_committed_entries_are_returned_only_with_allow_unstable() -> None:
     """With asynchronous writes an entry is applied when it is durable here."""
     log = log_of(1, 1, 1, stable=2)
     log.commit_to(3)
@@ -229,7 +229,7 @@ def test_applied_index_never_exceeds_the_commit_index() -> None:
         log.accept_applying(2, 0, allow_unstable=True)
 
 
-def test_has_unapplied_conf_change_finds_committed_unapplied_conf_changes() -> None:
+def test_committed_but_unapplied_conf_change_is_detected() -> None:
     """Among committed entries that are not applied, over any number of pages."""
     log = log_of(1, 1, 1, stable=2, max_applying_size=1)
     log.append([Entry(1, 4, EntryType.CONF_CHANGE), Entry(1, 5)])
@@ -284,7 +284,7 @@ def test_unstable_entries_are_returned_for_writing_only_once() -> None:
     assert [entry.index for entry in tail.next_entries()] == [7]
 
 
-def test_a_durability_report_for_replaced_entries_is_ignored() -> None:
+def test_write_completion_for_overwritten_entries_is_ignored() -> None:
     """Only a report of the very entry that is held makes it durable."""
     tail = unstable((2, 5), (2, 6), in_progress=7)
     tail.stable_to(1, 6)

@@ -16,7 +16,7 @@ def progress(**changes: int) -> Progress:
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 5), st.integers(0, 9))), st.integers(0, 20))
-def test_window_counts_what_is_in_it(
+def test_inflight_window_tracks_count_and_bytes_of_unacknowledged_messages(
     operations: list[tuple[bool, int, int]], bytes_max: int
 ) -> None:
     """Count and bytes are those of the messages that were added and not freed."""
@@ -130,7 +130,7 @@ def test_stale_append_ack_does_not_lower_the_match_index() -> None:
     assert (peer.match, peer.next) == (12, 13)
 
 
-def test_commit_index_is_sent_to_a_follower_only_if_it_has_not_been_sent_already() -> None:
+def test_same_commit_index_is_not_sent_to_a_follower_twice() -> None:
     """Not when it was sent, and not beyond what the peer was sent."""
     peer = progress(next=9)
     peer.note_sent_commit(6)

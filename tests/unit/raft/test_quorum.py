@@ -23,7 +23,7 @@ def naive_committed(config: MajorityConfig, acknowledged: dict[int, int]) -> int
 
 
 @given(configs, indexes)
-def test_committed_index_of_a_majority(
+def test_committed_index_is_the_highest_index_acknowledged_by_a_majority(
     config: MajorityConfig, acknowledged: dict[int, int]
 ) -> None:
     """It is the highest index that more than half acknowledged."""
@@ -31,7 +31,7 @@ def test_committed_index_of_a_majority(
 
 
 @given(configs, configs, indexes)
-def test_committed_index_of_two_majorities(
+def test_joint_config_commits_the_lower_of_both_majorities_indexes(
     incoming: MajorityConfig, outgoing: MajorityConfig, acknowledged: dict[int, int]
 ) -> None:
     """It is the highest index that both have; the halves may be swapped."""
@@ -41,7 +41,9 @@ def test_committed_index_of_two_majorities(
 
 
 @given(configs, votes)
-def test_vote_of_a_majority(config: MajorityConfig, given_votes: dict[int, bool]) -> None:
+def test_vote_is_pending_until_a_majority_is_reached_or_impossible(
+    config: MajorityConfig, given_votes: dict[int, bool]
+) -> None:
     """Won or lost when the missing votes can no more change it, pending before."""
     granted = sum(given_votes.get(voter, False) for voter in config)
     refused = sum(not given_votes.get(voter, True) for voter in config)
@@ -56,7 +58,7 @@ def test_vote_of_a_majority(config: MajorityConfig, given_votes: dict[int, bool]
 
 
 @given(configs, configs, votes)
-def test_vote_of_two_majorities(
+def test_joint_config_vote_needs_a_majority_in_both_halves(
     incoming: MajorityConfig, outgoing: MajorityConfig, given_votes: dict[int, bool]
 ) -> None:
     """Both must win; one that loses decides."""
@@ -70,7 +72,7 @@ def test_vote_of_two_majorities(
 
 
 @given(configs, votes)
-def test_joint_with_itself_is_the_majority(
+def test_joint_config_with_equal_halves_votes_like_a_simple_majority(
     config: MajorityConfig, given_votes: dict[int, bool]
 ) -> None:
     """A configuration that does not change decides as before."""
@@ -78,7 +80,7 @@ def test_joint_with_itself_is_the_majority(
 
 
 @given(configs, configs)
-def test_any_two_quorums_of_overlapping_configurations_meet(
+def test_disjoint_voter_sets_cannot_both_win_a_joint_config_vote(
     incoming: MajorityConfig, outgoing: MajorityConfig
 ) -> None:
     """Won by a set of voters means not won by the others alone."""

@@ -113,7 +113,7 @@ def test_a_restarted_node_resumes_from_its_stored_state() -> None:
     assert again.conf_index == index
 
 
-def test_must_sync_is_set_for_a_vote_but_not_for_a_new_commit_index() -> None:
+def test_ready_requires_fsync_for_a_vote_but_not_for_a_new_commit_index() -> None:
     """A new commit index alone may be lost; a vote may not."""
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(3, 1, ConfState((1, 2, 3))))
@@ -156,7 +156,7 @@ def test_local_messages_from_peers_are_refused() -> None:
     node.step(Message(MessageType.STORAGE_APPEND_RESP, 1, APPEND_THREAD, term=1))
 
 
-def test_update_node_or_invalid_conf_change_leaves_the_conf_state_unchanged() -> None:
+def test_update_node_and_invalid_conf_changes_leave_the_membership_unchanged() -> None:
     """An update leaves the configuration; what cannot be applied raises and leaves it too."""
     node, _ = make()
     node.bootstrap([(1, b"")])
@@ -240,7 +240,7 @@ def test_raft_config_error_names_the_invalid_parameter(
     assert [problem.key for problem in caught.value.problems] == [key]
 
 
-def test_committed_entries_that_storage_cannot_read_are_applied_once_repaired() -> None:
+def test_committed_entries_are_applied_once_a_storage_read_error_is_fixed() -> None:
     class Damaged(MemoryStorage):
         is_repaired = False
 

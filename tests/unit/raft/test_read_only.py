@@ -29,7 +29,7 @@ def test_a_heartbeat_response_confirms_only_reads_requested_before_the_heartbeat
     assert read_only.heartbeat_context == b""
 
 
-def test_responses_to_two_heartbeat_rounds_form_a_quorum_for_the_older_read() -> None:
+def test_acks_of_different_heartbeat_rounds_together_confirm_the_older_read_index() -> None:
     """A quorum is counted for each read."""
     five = JointConfig(MajorityConfig.of((1, 2, 3, 4, 5))).committed_index
     read_only, reads = waiting(1)

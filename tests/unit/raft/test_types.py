@@ -31,14 +31,14 @@ v2_changes = st.builds(
 
 
 @given(v1_changes)
-def test_conf_change_survives_encoding(change: ConfChange) -> None:
+def test_conf_change_round_trips_through_encoding(change: ConfChange) -> None:
     """Decoding gives back what was encoded."""
     entry = Entry(1, 1, EntryType.CONF_CHANGE, change.encode())
     assert decode_conf_change(entry) == change
 
 
 @given(v2_changes)
-def test_conf_change_v2_survives_encoding(change: ConfChangeV2) -> None:
+def test_conf_change_v2_round_trips_through_encoding(change: ConfChangeV2) -> None:
     """Decoding gives back what was encoded."""
     entry = Entry(1, 1, EntryType.CONF_CHANGE_V2, change.encode())
     assert decode_conf_change(entry) == change
@@ -58,7 +58,7 @@ def test_conf_change_encoding_matches_etcd_protobuf_bytes() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_decoding_anything_gives_a_change_or_one_error(data: bytes) -> None:
+def test_decoding_random_bytes_as_a_conf_change_raises_only_decode_error(data: bytes) -> None:
     """Bytes from elsewhere raise DecodeError and nothing else."""
     for kind in (ConfChange, ConfChangeV2):
         try:
@@ -127,7 +127,7 @@ def test_entry_size_is_its_protobuf_size(entry: Entry, size: int) -> None:
 
 
 @given(ids)
-def test_varint_size(value: int) -> None:
+def test_varint_size_is_one_byte_per_seven_bits(value: int) -> None:
     """Seven bits a byte."""
     size = 1
     while value >> (7 * size):
@@ -136,7 +136,9 @@ def test_varint_size(value: int) -> None:
 
 
 @given(st.lists(st.integers(0, 50)), st.integers(0, 300))
-def test_limit_size_is_the_longest_prefix_that_fits(lengths: list[int], limit: int) -> None:
+def test_limit_size_returns_the_longest_prefix_of_entries_that_fits(
+    lengths: list[int], limit: int
+) -> None:
     """At least one entry; one more would be too much."""
     entries = [Entry(1, index, data=b"x" * length) for index, length in enumerate(lengths, 1)]
     taken = limit_size(entries, limit)

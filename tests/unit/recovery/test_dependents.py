@@ -186,7 +186,7 @@ def test_tables_changed_by_cascading_foreign_keys_are_named(
     assert cascaded_tables(changes, keys) == (["s.child"] if is_named else [])
 
 
-def test_above_the_row_limit_any_change_to_the_table_counts_as_dependent(
+def test_dependency_check_falls_back_to_table_granularity_above_the_row_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dependence, "ROWS_MAX", 1)
@@ -199,7 +199,7 @@ def test_above_the_row_limit_any_change_to_the_table_counts_as_dependent(
     size=st.integers(1, 12),
     data=st.data(),
 )
-def test_exactly_those_that_change_its_rows_depend_on_an_update(
+def test_transactions_depend_on_a_skipped_update_only_if_they_change_its_rows(
     steps: list[list[int]], size: int, data: st.DataObject
 ) -> None:
     mistake = data.draw(st.integers(1, len(steps)))

@@ -94,7 +94,7 @@ def mixed(actions: Actions, node: RelayNode) -> list[RelayNode]:
 
 
 @given(actions_of_three)
-def test_mixed_channels_come_to_what_each_comes_to_alone(actions: Actions) -> None:
+def test_interleaved_channels_reach_the_same_state_as_each_channel_alone(actions: Actions) -> None:
     """Also with the same file names and transactions in several channels, and over a restart."""
     node = RelayNode()
     nodes = mixed(actions, node)
@@ -136,7 +136,7 @@ def test_commands_for_an_unknown_channel_are_ignored() -> None:
     assert node.relay.state.digest() == alone_state.digest() != before
 
 
-def test_named_channel_state_ignores_cluster_wide_commands() -> None:
+def test_named_channel_ignores_cluster_wide_raft_commands() -> None:
     """A named channel's state ignores such commands. Only its listeners are its own."""
     node = RelayNode()
     named = add_channel(node, "one")
@@ -227,7 +227,7 @@ def test_purging_an_open_binlog_keeps_the_executed_gtids_and_resume_point() -> N
     assert node.database.others[1].files == {}
 
 
-def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -> None:
+def test_purge_of_the_active_binlog_is_ignored_after_new_events_or_mid_transaction() -> None:
     """A batch has come since the cut was proposed, or a transaction is open."""
     _, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -250,7 +250,7 @@ def test_open_binlog_purge_is_ignored_after_a_newer_batch_or_mid_transaction() -
     assert state.files[0].cut_position == position
 
 
-async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_marked_position() -> None:
+async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_purge_position() -> None:
     """Replicas that have what came before the mark continue in the file; others get error 1236."""
     node, quiet = quiet_and_busy()
     end = quiet.relay.state.visible.position
@@ -276,7 +276,9 @@ async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_marked_
         assert fit.stored[1:] == [event.data for event in events]
 
 
-async def test_cdc_connector_can_open_a_partly_purged_binlog_but_never_skips_silently() -> None:
+async def test_cdc_client_can_read_a_partly_purged_binlog_but_never_silently_misses_events() -> (
+    None
+):
     """Flink CDC's `earliest-offset` names no file; `timestamp` needs each file's first event."""
     _, quiet = quiet_and_busy()
     state = quiet.relay.state
@@ -385,7 +387,7 @@ async def test_lagging_dump_ends_with_error_1236_when_the_open_binlog_is_purged(
 @given(actions=actions_of_three, restarts=st.booleans())
 @example(actions=[(2, ("send", 3)), (2, ("cut", None))], restarts=False)
 @example(actions=[(0, ("send", 10)), (0, ("mark", None)), (2, ("replace", None))], restarts=False)
-async def test_whatever_has_happened_a_snapshot_leads_to_the_same_state(
+async def test_snapshot_transfer_reproduces_the_state_of_every_channel(
     actions: Actions, restarts: bool
 ) -> None:
     """For all channels, in memory and in the database, over restarts."""

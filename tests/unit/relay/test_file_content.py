@@ -31,7 +31,7 @@ def two_files() -> tuple[BinlogFile, BinlogFile]:
     return first, second
 
 
-async def test_read_chunk_returns_the_source_binlog_bytes_for_any_range() -> None:
+async def test_binlog_byte_range_reads_return_the_source_bytes() -> None:
     """Any range is that of the source's file, however the file was cut into batches."""
     files = two_files()
     node = RelayNode()
@@ -49,7 +49,7 @@ async def test_read_chunk_returns_the_source_binlog_bytes_for_any_range() -> Non
             assert chunk.closed == (file is files[0])
 
 
-async def test_read_chunk_reassembles_an_event_that_spans_several_packets() -> None:
+async def test_binlog_byte_range_read_reassembles_an_event_spanning_several_packets() -> None:
     """Its packets may be in several batches, and a read may begin inside any of them."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1)
@@ -66,7 +66,7 @@ async def test_read_chunk_reassembles_an_event_that_spans_several_packets() -> N
             assert chunk.data == whole[start : start + size]
 
 
-async def test_read_chunk_skips_batches_of_a_large_event_before_the_requested_offset() -> None:
+async def test_reading_a_binlog_chunk_inside_a_large_event_skips_its_earlier_batches() -> None:
     """Batches that lie inside an event are skipped by their rows."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1, (5 * PACKET_MAX,))
@@ -79,7 +79,7 @@ async def test_read_chunk_skips_batches_of_a_large_event_before_the_requested_of
     assert node.log.reads - reads <= 4
 
 
-async def test_partially_stored_binlog_is_read_as_contiguous_bytes_with_known_positions() -> None:
+async def test_partly_stored_binlog_is_read_as_contiguous_bytes_with_source_positions() -> None:
     """The held parts follow each other, and the position of each byte is known."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     for number in range(1, 5):
@@ -101,7 +101,7 @@ async def test_partially_stored_binlog_is_read_as_contiguous_bytes_with_known_po
     assert offset_to_binlog_position(row, packets[1].event.end - 1) == packets[1].event.end - 1
 
 
-async def test_read_chunk_excludes_an_unfinished_transaction() -> None:
+async def test_binlog_byte_range_read_excludes_an_unfinished_transaction() -> None:
     """A file ends at the visible end, even in the middle of a batch."""
     file = BinlogFile("binlog.000001", UUID_A, GtidSet())
     file.transaction(1)
@@ -115,7 +115,7 @@ async def test_read_chunk_excludes_an_unfinished_transaction() -> None:
     assert chunk.data == FILE_MAGIC + file.bytes(end=end)
 
 
-async def test_read_chunk_distinguishes_unknown_file_offset_past_end_and_purged_file() -> None:
+async def test_binlog_read_distinguishes_unknown_file_bad_offset_and_purged_file() -> None:
     """An unknown file, an offset after the end, and a purged file have different answers."""
     first, second = two_files()
     node = RelayNode()

@@ -72,7 +72,7 @@ async def test_log_readers_are_not_throttled_when_no_commit_waits(
         (BinlogReadThrottler.pause_to_match_log_growth, 90, 100),
     ],
 )
-async def test_background_log_work_is_throttled_only_while_it_keeps_up_with_log_growth(
+async def test_background_log_work_is_throttled_only_while_it_keeps_up_with_writes(
     autojump_clock, rest, growth, speed
 ) -> None:
     """Growth and speed are in parts a second. Without rests, the work does 100."""

@@ -38,7 +38,7 @@ def binlog(count: int, size: int = 10) -> BinlogFile:
 
 @given(actions=steps, sizes=st.lists(st.integers(1, 30), min_size=1))
 @settings(max_examples=100, deadline=None)
-def test_how_entries_are_gathered_makes_no_difference(
+def test_applying_entries_singly_or_in_batches_gives_the_same_state(
     actions: list[tuple[str, object]], sizes: list[int]
 ) -> None:
     """Applying entries one by one or in one run gives the same rows, files and state."""
@@ -57,7 +57,7 @@ def test_how_entries_are_gathered_makes_no_difference(
     assert other.relay.state.digest() == feed.node.relay.state.digest()
 
 
-async def test_applying_receiver_sessions_in_one_batch_drops_their_unfinished_transactions() -> (
+async def test_new_receiver_session_drops_the_unfinished_transaction_even_in_one_apply_batch() -> (
     None
 ):
     """Two abandoned transactions and two sessions in one run leave the same rows as one by one."""
@@ -258,7 +258,7 @@ async def test_startup_reads_only_entries_after_the_checkpoint() -> None:
 
 
 @pytest.mark.parametrize(("intervals", "is_heavy"), [(10, False), (10_000, True)])
-def test_apply_cost_of_a_binlogs_first_entry_grows_with_the_executed_gtid_set(
+def test_apply_cost_estimate_for_a_new_binlog_grows_with_the_executed_gtid_set(
     intervals: int, is_heavy: bool
 ) -> None:
     """So that few such entries are applied in one turn of the event loop."""
@@ -408,7 +408,7 @@ async def test_shared_batch_cache_is_limited_by_bytes(monkeypatch: pytest.Monkey
     assert (await node.relay.read_start(node.relay.state.files[-1])).count == 6
 
 
-def test_accepted_gtid_gap_applied_in_a_batch_deletes_index_rows_of_earlier_binlogs() -> None:
+def test_accepting_a_gtid_gap_deletes_the_index_rows_of_earlier_binlogs() -> None:
     """A gap, a session and the next file are applied in one run, with files before them; a restart
     gives the same state.
     """
@@ -448,7 +448,7 @@ async def test_reading_a_purged_batch_raises_an_error_naming_the_log_entry() -> 
         await node.relay.read_batch(IndexedBatchMetadata(3, node.database.rows[3]))
 
 
-async def test_cancelled_batch_read_is_taken_over_by_another_waiting_reader() -> None:
+async def test_waiting_reader_takes_over_a_batch_read_whose_first_reader_was_cancelled() -> None:
     """Another reader takes over."""
     node = RelayNode()
     node.hold(binlog(5), size=4)

@@ -78,7 +78,7 @@ def test_binlog_positions_are_correct_in_a_batch_that_starts_or_ends_inside_an_e
                     batch.position_of(number)
 
 
-def test_a_batch_is_split_into_whole_transactions_to_send_and_to_skip() -> None:
+def test_batch_is_split_at_transaction_boundaries_into_parts_to_send_and_skip() -> None:
     """Spans alternate, contain whole transactions, and cover what was asked for."""
     file = file_of(1, 2, 3, 4, 5)
     batch = served(file, packets_of(file.events))

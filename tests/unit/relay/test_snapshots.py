@@ -72,7 +72,7 @@ async def test_a_snapshot_install_ends_a_dump_to_a_slow_replica(autojump_clock):
     assert replica.refusal.code == 1105
 
 
-async def test_only_a_snapshot_install_turns_a_cancelled_read_into_an_installing_error(
+async def test_cancelled_read_raises_snapshot_installing_error_only_during_a_snapshot_install(
     autojump_clock,
 ):
     """A cancellation from elsewhere does not become an InstallingError."""

@@ -139,7 +139,9 @@ async def lived_through(actions) -> tuple[RelayNode, Committing]:
 @given(
     actions=st.lists(action, min_size=3, max_size=14), pick=st.integers(0, 99), notes=st.booleans()
 )
-def test_every_reader_of_mysql_gets_the_same(actions, pick: int, notes: bool) -> None:
+def test_log_index_does_not_change_what_mysql_binlog_readers_receive(
+    actions, pick: int, notes: bool
+) -> None:
     """Across gaps, abandoned transactions, purges, cuts and another channel."""
 
     async def check() -> None:
@@ -179,7 +181,7 @@ def by_gtid_set(had: GtidSet, **more):
     ),
     pick=st.integers(0, 99),
 )
-def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
+def test_log_index_does_not_change_what_mariadb_binlog_readers_receive(groups, pick: int) -> None:
     """With two domains and two servers; a dump may end at a position too."""
     file, last, positions = MariaDBFile().begin(), {}, []
     for domain, server, form in groups:
@@ -221,7 +223,7 @@ def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
 
 
 @pytest.mark.parametrize("is_abandoned", [False, True])
-async def test_span_indexing_keeps_a_transaction_that_starts_in_a_small_entry_whole(
+async def test_log_index_keeps_a_transaction_whole_when_it_starts_inside_a_small_raft_entry(
     is_abandoned: bool,
 ) -> None:
     """The entry has a whole transaction before it, and follows others that can be joined."""
@@ -294,7 +296,7 @@ async def test_binlog_search_reads_only_log_ranges_whose_index_can_match(
     assert node.log.reads <= len(expected) + 2  # the newest entries have no note
 
 
-async def test_span_index_matches_non_ascii_table_names_case_insensitively() -> None:
+async def test_log_index_matches_non_ascii_table_names_case_insensitively() -> None:
     """With `lower_case_table_names`, statements have a name as typed, and rows in lower case."""
     node, file = RelayNode(), shop(30)
     changes.run(file, 31, "ALTER TABLE Заказы DROP COLUMN a")
@@ -322,7 +324,7 @@ def disk(tmp_path: Path):
     node.close()
 
 
-async def test_lost_or_corrupt_span_layouts_do_not_change_dump_output() -> None:
+async def test_dump_output_is_correct_when_log_index_records_are_lost_or_corrupt() -> None:
     """Layouts that are lost, damaged, or of another place."""
     node = await noted(RelayNode())
     layouts = node.database.layouts
@@ -333,7 +335,9 @@ async def test_lost_or_corrupt_span_layouts_do_not_change_dump_output() -> None:
     assert b"".join((await node.dump(by_gtid())).stored) == shop().bytes()
 
 
-async def test_corrupt_entry_in_a_span_raises_and_is_never_sent_to_replicas(disk: DiskNode) -> None:
+async def test_corrupt_raft_entry_in_an_indexed_range_raises_and_is_not_sent_to_replicas(
+    disk: DiskNode,
+) -> None:
     await noted(disk)
     event = next(each for each in shop().events if each.gtid == (UUID_A, "", 50))
     for path in disk.directory.glob("0*.segment"):
@@ -347,7 +351,7 @@ async def test_corrupt_entry_in_a_span_raises_and_is_never_sent_to_replicas(disk
     assert (await here(disk, by_gtid("a:1-70"))).finished
 
 
-async def test_span_indexing_continues_past_a_corrupt_log_entry() -> None:
+async def test_log_indexing_continues_past_a_corrupt_entry() -> None:
     node = RelayNode()
     hold_as_committed(node, shop())
     read = node.log.read
@@ -366,7 +370,7 @@ async def test_span_indexing_continues_past_a_corrupt_log_entry() -> None:
 
 
 @pytest.mark.parametrize("level", [0, 1])
-async def test_span_index_of_an_encrypted_log_does_not_expose_table_names(
+async def test_index_of_an_encrypted_log_does_not_expose_table_names(
     tmp_path: Path, level: int
 ) -> None:
     key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
@@ -387,7 +391,7 @@ def all_bytes(directory: Path) -> bytes:
     return b"".join(each.read_bytes() for each in directory.rglob("*") if each.is_file())
 
 
-async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
+async def test_log_index_stays_encrypted_while_the_log_has_encrypted_entries(
     tmp_path: Path,
 ) -> None:
     key = LogEncryptionKey.of(ClusterSecret.from_key_bytes(bytes(32)))
@@ -403,7 +407,7 @@ async def test_span_index_stays_encrypted_while_the_log_has_encrypted_entries(
         store.abandon()
 
 
-async def test_span_index_stores_no_statement_text() -> None:
+async def test_log_index_stores_no_statement_text() -> None:
     node, file = RelayNode(), shop(20)
     changes.run(file, 21, "CREATE USER app IDENTIFIED BY 's3cret'")
     changes.run(file, 22, "DROP TABLE t")
@@ -426,20 +430,20 @@ async def test_filtered_log_scan_raises_if_its_next_binlog_file_was_purged() -> 
         await steps.next()
 
 
-async def test_each_span_index_record_covers_a_limited_number_of_raft_entries(monkeypatch) -> None:
+async def test_each_log_index_record_covers_a_limited_number_of_raft_entries(monkeypatch) -> None:
     monkeypatch.setattr(runs, "SPAN_ENTRIES", 5)
     node = await noted(RelayNode())
     assert max(it.last_index - it.first_index for it in node.database.notes.values()) < 5
 
 
-async def test_span_index_is_not_written_on_a_full_disk() -> None:
+async def test_log_index_is_not_written_on_a_full_disk() -> None:
     node = RelayNode()
     hold_as_committed(node, shop())
     await note_all(noter_of(node, may_write=lambda: False))
     assert not node.database.notes
 
 
-async def test_span_index_records_are_deleted_on_purge_and_channel_removal(tmp_path: Path) -> None:
+async def test_log_index_records_are_deleted_on_purge_and_channel_removal(tmp_path: Path) -> None:
     """In a purge, and with a removed channel."""
     database = StateStore.open(tmp_path)
     try:
@@ -461,7 +465,7 @@ async def test_span_index_records_are_deleted_on_purge_and_channel_removal(tmp_p
         database.close()
 
 
-async def test_the_background_task_indexes_an_existing_log_into_spans(autojump_clock) -> None:
+async def test_background_task_builds_the_index_for_an_existing_log(autojump_clock) -> None:
     node, file = RelayNode(), shop(600)
     hold_as_committed(node, file)
     async with trio.open_nursery() as nursery:

@@ -110,7 +110,7 @@ whole = st.tuples(st.just("whole"), st.lists(st.integers(1, 10), min_size=1, max
 
 @given(actions=st.lists(step | whole | whole, max_size=30), named=st.booleans(), data=st.data())
 @settings(max_examples=40)
-def test_both_paths_store_and_send_the_same(actions, named, data) -> None:
+def test_fast_and_general_apply_paths_store_and_send_the_same_events(actions, named, data) -> None:
     """Also when several entries are applied before they are served, and sockets are full."""
 
     async def main() -> None:
@@ -294,7 +294,7 @@ def test_fast_apply_path_validates_each_batch_field_like_the_general_path() -> N
     kept=st.none() | st.integers(0, 600),
 )
 @settings(max_examples=100)
-def test_any_bytes_leave_the_same_state(batches, damage, kept) -> None:
+def test_fast_and_general_apply_paths_agree_on_corrupted_batches(batches, damage, kept) -> None:
     """Changed batches, each where the one before has left the log; the last is also damaged."""
     twins, usual, packets = before_a_batch()
     for number, names in enumerate(batches, 1):
@@ -375,7 +375,7 @@ def test_fast_apply_path_writes_checkpoints_as_often_as_the_normal_path(
     assert 5 < twins.steady.taken < 10
 
 
-def test_checkpoint_includes_channels_changed_only_by_the_fast_apply_path() -> None:
+def test_checkpoint_includes_channels_updated_only_by_the_fast_path() -> None:
     twins = Twins()
     feed = at_the_end(add_channel(twins, "east"))
     add_channel(twins, "west")
@@ -384,7 +384,7 @@ def test_checkpoint_includes_channels_changed_only_by_the_fast_apply_path() -> N
     assert (twins.steady.taken, twins.steady.load().digest()) == (1, twins.machine.digest())
 
 
-async def test_fast_apply_path_computes_a_pending_state_hash_request() -> None:
+async def test_fast_apply_path_answers_a_pending_state_hash_request() -> None:
     twins, command, packets = before_a_batch()
     found = []
 
@@ -434,7 +434,9 @@ def waiting() -> Together:
 
 
 @pytest.mark.parametrize("count", [1, DUMPS_PER_ROUND, DUMPS_PER_ROUND + 1])
-async def test_new_events_are_sent_inline_to_a_small_number_of_waiting_replicas(count) -> None:
+async def test_new_events_are_sent_without_a_task_switch_when_few_replicas_are_waiting(
+    count,
+) -> None:
     node = SteadyNode()
     feed, replicas = at_the_end(node), [waiting() for _ in range(count)]
     async with sending(node) as attach:
@@ -472,7 +474,7 @@ async def test_event_batches_applied_together_are_sent_to_a_replica_in_one_write
         assert transactions_in(replica) == missing(feed, replica.request.gtid_set)
 
 
-async def test_individually_served_dump_gets_new_events_without_disk_or_database_reads() -> None:
+async def test_caught_up_dump_gets_new_events_without_disk_or_database_reads() -> None:
     node, replica = SteadyNode(), waiting()
     feed, replica.can_send_nowait = at_the_end(node), False
     async with sending(node) as attach:
@@ -485,7 +487,7 @@ async def test_individually_served_dump_gets_new_events_without_disk_or_database
         assert (node.taken, node.log.reads, node.database.reads) == (1, *reads)
 
 
-async def test_rotate_event_is_sent_by_each_dump_instead_of_the_shared_sender() -> None:
+async def test_rotate_event_is_sent_to_each_replica_individually() -> None:
     """Its session has to know that the file has ended, and under which name the next is served."""
     node, replica = SteadyNode(), waiting()
     feed = at_the_end(node)
@@ -525,7 +527,7 @@ async def test_a_failing_dump_does_not_end_other_dumps() -> None:
     assert transactions_in(sound) == missing(feed, sound.request.gtid_set) != []
 
 
-def test_add_if_consecutive_accepts_only_gtids_that_extend_the_last_interval() -> None:
+def test_gtid_set_fast_append_accepts_only_gtids_that_extend_the_last_interval() -> None:
     gtids = GtidSet()
     assert not gtids.add_if_consecutive(UUID_A, "", 1, 2)
     gtids.add(UUID_A, "", 1, 2)

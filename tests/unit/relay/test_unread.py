@@ -115,7 +115,9 @@ def hold(node: DiskNode, file: BinlogFile, *, first: int, batch: int) -> None:
         node.batch(file, packets[at : at + batch])
 
 
-def test_batches_with_matching_sequence_ids_are_sent_straight_from_the_file(node: DiskNode) -> None:
+def test_batches_whose_packet_sequence_ids_match_the_dump_are_sent_with_sendfile(
+    node: DiskNode,
+) -> None:
     """Over several files. Only the first and the last batch of each are read."""
     first, second = binlog(1, range(1, 100)), binlog(2, range(100, 200))
     first.rotate(second.name)
@@ -212,7 +214,7 @@ def beats_in_transactions(replica: Replica) -> bool:
 
 @given(actions=st.lists(numbering, max_size=40), data=st.data())
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
-def test_unread_and_copied_dumps_are_identical(
+def test_sendfile_and_buffered_dumps_send_the_same_events(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """For any log, numbering and request, except for heartbeats that say nothing new."""
@@ -267,7 +269,7 @@ def test_heartbeats_are_inserted_to_align_a_replicas_packet_sequence_ids(
 
 
 @pytest.mark.parametrize("period", [None, 3600.0])
-def test_transactions_that_a_replica_already_has_are_skipped(
+def test_sendfile_dump_skips_transactions_that_the_replica_already_has(
     node: DiskNode, period: float | None
 ) -> None:
     """In the middle of a batch, across two, and whole batches, with the usual heartbeats."""
@@ -370,7 +372,7 @@ def test_sendfile_never_sends_an_unfinished_or_abandoned_transaction(node: DiskN
 
 
 @pytest.mark.parametrize("packets", [1, 3])
-def test_caught_up_replica_receives_new_events_whether_or_not_packet_ids_align(
+def test_caught_up_replica_gets_new_events_whatever_its_packet_sequence_id(
     node: DiskNode, packets: int
 ) -> None:
     """With and without fitting sequence numbers, at the end of the log and after it."""
@@ -433,7 +435,7 @@ def files_in_use(node: DiskNode) -> list[Path]:
     return list(node.store._pool._used)
 
 
-def test_a_purge_just_before_a_send_ends_the_dump(node: DiskNode) -> None:
+def test_purge_just_before_sendfile_ends_the_dump(node: DiskNode) -> None:
     """Between the decision and the opening of the file. The error packet has the right number."""
 
     async def main() -> None:
@@ -462,7 +464,7 @@ def test_a_purge_just_before_a_send_ends_the_dump(node: DiskNode) -> None:
     trio.run(main)
 
 
-def test_a_snapshot_install_during_a_send_ends_the_dump_after_that_send(node: DiskNode) -> None:
+def test_snapshot_install_during_sendfile_ends_the_dump_after_that_send(node: DiskNode) -> None:
     """The current batch is sent completely from the old log, followed by error 1105."""
 
     async def main() -> None:
@@ -489,7 +491,7 @@ def test_a_snapshot_install_during_a_send_ends_the_dump_after_that_send(node: Di
 
 @given(at=st.integers(0, 3_000_000))
 @settings(max_examples=15, deadline=None)
-def test_a_cancelled_dump_ends_behind_a_whole_packet(
+def test_cancelled_dump_ends_at_a_packet_boundary(
     at: int, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """At any moment, and the sink knows the number of the next packet."""

@@ -131,7 +131,9 @@ async def test_a_dump_ends_with_an_eof_or_error_packet_with_the_next_sequence_id
         assert (await client.error()).code == 1236
 
 
-async def test_reconnecting_replica_ends_its_older_dump_with_error_1236(listener: Listener) -> None:
+async def test_reconnecting_replica_causes_error_1236_on_its_previous_dump(
+    listener: Listener,
+) -> None:
     """The older one is told why in a packet with the next number; the newer one is served."""
     async with listener.replica() as older, listener.client() as newer:
         await dump(newer)

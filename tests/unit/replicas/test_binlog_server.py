@@ -432,7 +432,7 @@ async def test_error_ending_a_compressed_dump_has_the_next_sequence_number() -> 
 
 
 @pytest.mark.parametrize("wanted", [ZLIB, ZSTD])
-async def test_slow_compressed_client_receives_complete_frames_before_the_dump_ending_error(
+async def test_slow_compressed_client_gets_whole_frames_before_the_final_dump_error(
     wanted: Capability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
@@ -787,7 +787,7 @@ async def test_new_dump_with_the_same_server_uuid_or_server_id_ends_the_older_du
         assert len(server.replicas()) == (1 if replaced else 2)
 
 
-async def test_error_for_a_replaced_dump_names_its_start_file_and_position() -> None:
+async def test_error_for_a_superseded_dump_names_its_start_file_and_position() -> None:
     """By file and position, as it had asked."""
     async with serving() as server, await replica(server) as first, await replica(server) as second:
         await begin_dump(first, dump_position("binlog.000002", 158))
@@ -981,7 +981,7 @@ async def test_replica_semi_sync_request_is_ignored_when_the_relay_does_not_offe
 # The listener ----------------------------------------------------------------------------------
 
 
-async def test_slow_client_receives_complete_packets_before_the_dump_ending_error(
+async def test_slow_client_gets_whole_packets_before_the_final_dump_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
@@ -1067,7 +1067,7 @@ async def test_a_password_change_affects_only_new_logins() -> None:
 
 
 @pytest.mark.parametrize("channel", [1, 63, 64, 1000])
-def test_thread_ids_of_any_channel_fit_32_bits_and_avoid_the_default_channel_range(
+def test_thread_ids_of_named_channels_fit_32_bits_and_do_not_collide_with_the_default(
     channel: int,
 ) -> None:
     """They fit 32 bits, and are not those of connections that the default channel hands over."""
@@ -1144,7 +1144,7 @@ async def test_recovery_user_can_log_in_only_on_its_own_channel() -> None:
                 assert (await client.login(user, PASSWORD))[0] == code
 
 
-async def test_briefly_connected_replica_is_still_reported_once_for_binlog_retention() -> None:
+async def test_briefly_connected_replica_still_counts_for_binlog_retention() -> None:
     """Whoever asks every few seconds learns of replicas that stayed for a moment."""
     async with serving() as server:
         async with await replica(server) as client:

@@ -45,7 +45,9 @@ async def test_with_enough_descriptors_named_channels_do_not_limit_the_default_c
     assert admitted == [REPLICA_CONNECTIONS_MAX, 0, REPLICA_CONNECTIONS_MAX]
 
 
-async def test_a_silent_client_of_another_channel_is_evicted_for_a_new_connection() -> None:
+async def test_idle_unauthenticated_client_of_another_channel_is_evicted_for_a_new_connection() -> (
+    None
+):
     """Or silent clients at one port would lock replicas out of another."""
     limiters = ChannelLimiters(PortConnectionLimits.from_open_files_limit(1024))
     named, default = limiters.limiter_for_channel("shop"), limiters.limiter_for_channel("")

@@ -20,7 +20,7 @@ class CountingSource(MemorySource):
         return self.files
 
 
-def test_lag_of_replicas_on_the_same_binlog_file_is_computed_together() -> None:
+def test_replica_lag_calculation_lists_binlogs_once_per_file_not_per_replica() -> None:
     """Status and metrics are made on the event loop, and the leader's heartbeats wait for them."""
     source = CountingSource(files=FILES)
     registry = ConnectionRegistry(source)

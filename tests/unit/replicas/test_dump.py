@@ -87,7 +87,7 @@ async def test_dump_starts_with_a_fake_rotate_event_naming_the_requested_file_an
     assert len(description) == len(first.events[0].data)
 
 
-async def test_a_gtid_dump_by_position_keeps_log_pos_in_the_format_description() -> None:
+async def test_gtid_dump_with_a_start_position_keeps_log_pos_in_the_format_description() -> None:
     """As a source of today does it."""
     node, first, _ = two_files()
     start = first.events[6].start
@@ -187,7 +187,7 @@ async def test_a_gtid_dump_with_a_file_name_does_not_validate_the_gtid_set() -> 
     assert b"".join(replica.stored) == b"".join(event.data for event in second.events[:6])
 
 
-async def test_a_gtid_dump_starts_in_the_newest_file_that_can_hold_the_missing_gtids() -> None:
+async def test_gtid_dump_starts_at_the_newest_binlog_that_precedes_all_missing_gtids() -> None:
     """The file before is not even named."""
     node, first, second = two_files()
 
@@ -252,7 +252,7 @@ async def test_gtid_dump_sends_a_heartbeat_after_skipping_the_last_transactions_
     ]
 
 
-async def test_gtid_dump_also_skips_a_stop_event_after_a_skipped_transaction() -> None:
+async def test_gtid_dump_skips_a_stop_event_that_follows_a_skipped_transaction() -> None:
     """A Stop event too, as a source does; the heartbeat comes before the next file's ROTATE."""
     node = RelayNode()
     first, second = binlog(1, range(1, 3)), binlog(2, range(3, 4), "a:1-2")
@@ -311,7 +311,7 @@ async def test_replica_with_extra_gtids_from_an_unrelated_server_uuid_is_served(
     assert b"".join(replica.stored) == second.bytes()
 
 
-async def test_a_replica_ahead_for_the_uuid_of_a_former_source_is_refused() -> None:
+async def test_replica_with_extra_gtids_from_a_former_source_is_refused() -> None:
     """After a failover the old source's transactions are still judged."""
     node, _, _ = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -348,7 +348,7 @@ async def test_checksum_none_strips_the_checksum_only_from_the_first_rotate_even
     assert replica.events[1:] == with_crc.events[1:]
 
 
-async def test_a_client_that_announced_no_checksum_support_is_refused_after_the_rotate() -> None:
+async def test_client_without_checksum_support_is_refused_after_the_first_rotate_event() -> None:
     """It would take the checksums for parts of events; the text names where."""
     node, first, _ = two_files()
 
@@ -613,7 +613,7 @@ async def test_a_dump_of_an_empty_log_waits_for_the_first_file(
     [("", True), ("a:2-3", True), ("a:1", False), ("a:1-3", True), ("b:1", True)],
 )
 @pytest.mark.parametrize("size", [2, 5, 1 << 30])
-async def test_format_description_created_flag_is_cleared_for_a_replica_resuming_mid_file(
+async def test_format_description_created_flag_is_cleared_when_a_dump_starts_mid_file(
     known: str, size: int, created: bool
 ) -> None:
     """Not who has the file's first transaction: a replica would drop its temporary tables."""
@@ -671,7 +671,7 @@ def behind() -> tuple[RelayNode, BinlogFile, bytes]:
     return node, file, encode(batch_command(meta), raw)
 
 
-async def test_a_position_past_a_closed_file_is_refused_without_waiting_to_catch_up() -> None:
+async def test_position_past_the_end_of_a_closed_binlog_is_refused_immediately() -> None:
     """A closed file does not grow."""
     node, first, _ = two_files()
     cluster = Cluster(node)
@@ -746,7 +746,7 @@ async def test_a_waiting_dump_starts_when_the_missing_entry_arrives(
 # -- names, gaps, purge -------------------------------------------------------------------------
 
 
-async def test_rotate_events_rename_binlogs_of_a_new_source_that_reuses_file_names() -> None:
+async def test_reused_binlog_file_name_gets_a_prefix_in_rotate_events_after_failover() -> None:
     """In artificial ROTATEs and in the stored ones, which is all that differs from the source."""
     node, first, second = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -780,7 +780,7 @@ async def test_rotate_events_rename_binlogs_of_a_new_source_that_reuses_file_nam
     assert b"".join(late.stored).replace(event, stored) == wanted
 
 
-async def test_dump_by_position_accepts_an_epoch_prefixed_binlog_name() -> None:
+async def test_dump_accepts_a_binlog_name_prefixed_after_a_failover() -> None:
     """The newest of that name, which is the only one."""
     node, _, _ = two_files()
     node.session(epoch=2, uuid=UUID_B)
@@ -853,7 +853,7 @@ def with_gaps() -> tuple[RelayNode, BinlogFile]:
 
 
 @pytest.mark.parametrize("at", [0, 2, 10, 14, 18, 26, 28, 34])
-async def test_replica_that_sums_event_lengths_keeps_the_right_binlog_position_across_gaps(
+async def test_replica_computing_positions_from_event_sizes_stays_correct_across_binlog_gaps(
     at: int,
 ) -> None:
     """Behind every gap, wherever it began; the description there says nothing of a restart."""
@@ -888,7 +888,7 @@ def renamed_with_gap() -> tuple[RelayNode, BinlogFile]:
     return node, file
 
 
-async def test_dump_accepts_a_position_summed_from_event_lengths_under_an_older_version() -> None:
+async def test_dump_corrects_a_resume_position_that_ignores_a_binlog_gap() -> None:
     """It stands where the lengths of what it got end, in a file that only a relay calls so."""
     node, file = renamed_with_gap()
     name = "e2-" + file.name
@@ -917,7 +917,9 @@ async def test_the_error_for_a_position_in_a_gap_suggests_the_corrected_position
     assert f"followed the relay up to there is at {position + gap}" in refusal.message
 
 
-async def test_length_summing_replica_gets_a_corrected_position_before_events_after_a_gap() -> None:
+async def test_replica_computing_positions_from_event_sizes_is_sent_the_position_after_a_gap() -> (
+    None
+):
     """It may leave then, and come back; the next file's ROTATE tells it of a gap at the end."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -945,7 +947,7 @@ async def test_a_position_inside_a_gap_is_refused() -> None:
         assert b"".join(replica.stored[1:]) == b"".join(e.data for e in file.events[10:])
 
 
-async def test_position_gap_at_the_log_end_is_announced_before_the_next_event_arrives() -> None:
+async def test_replica_is_told_of_a_binlog_gap_at_the_log_end_before_the_next_event() -> None:
     """The transaction behind it is still open, or was abandoned."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -965,9 +967,7 @@ async def test_position_gap_at_the_log_end_is_announced_before_the_next_event_ar
     assert b"".join(replica.stored) == b"".join(e.data for e in file.events[:2] + file.events[10:])
 
 
-async def test_position_gap_at_the_end_of_a_closed_binlog_is_announced_before_the_next_file() -> (
-    None
-):
+async def test_replica_is_told_of_a_gap_at_the_end_of_a_binlog_before_the_next_file() -> None:
     """The receiver died there, and came back when the source had another file."""
     node = RelayNode()
     file = binlog(1, range(1, 5))
@@ -1184,7 +1184,7 @@ async def test_a_heartbeat_never_interrupts_an_event(monkeypatch: pytest.MonkeyP
     assert b"".join(replica.stored) == file.bytes()
 
 
-async def test_dump_can_start_at_or_around_a_two_packet_event_inside_a_batch() -> None:
+async def test_dump_can_start_at_or_next_to_an_event_that_spans_two_packets() -> None:
     """And so have the events around it."""
     node = RelayNode()
     file = binlog(1, range(1, 2))
@@ -1254,7 +1254,7 @@ async def test_a_semi_sync_replica_gets_the_same_events_with_semi_sync_headers()
 @pytest.mark.parametrize("events", [1, 40])
 @pytest.mark.parametrize("room", [7, 1 << 30])
 @pytest.mark.parametrize("period", [0, 30])
-async def test_semi_sync_ack_for_the_log_end_is_requested_before_the_heartbeat_is_due(
+async def test_semi_sync_ack_is_requested_at_the_log_end_without_waiting_for_a_heartbeat(
     events: int, room: int, period: int, autojump_clock: object
 ) -> None:
     """One heartbeat asks for the last transaction, long before it is due."""

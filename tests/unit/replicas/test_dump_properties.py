@@ -62,7 +62,7 @@ def conversation(feed: Feed, known: GtidSet, end: LogEnd | None = None) -> list[
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_gtid_dump_gives_exactly_what_is_missing(
+def test_gtid_dump_sends_exactly_the_transactions_the_replica_lacks(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """For any log and any set; and of each file that it goes through, all that is not skipped."""
@@ -79,7 +79,7 @@ def test_a_gtid_dump_gives_exactly_what_is_missing(
 
 @given(actions=steps, more=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_dump_of_the_log_as_it_was_ends_there_for_ever(
+def test_dump_with_a_fixed_end_point_never_sends_later_transactions(
     actions: list[tuple[str, object]], more: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """Any transaction may be the last. What is added meanwhile is not seen, by whoever waits."""
@@ -108,7 +108,7 @@ def test_a_dump_of_the_log_as_it_was_ends_there_for_ever(
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_position_dump_gives_everything_from_there(
+def test_position_dump_sends_every_event_from_the_requested_position(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """For any log and the place of any event in it, the end of each file included."""
@@ -139,7 +139,7 @@ def test_a_position_dump_gives_everything_from_there(
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_an_attached_replica_sees_whole_transactions_as_they_come(
+def test_replicas_receive_only_whole_transactions_despite_crashes_and_failovers(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """Replicas attached at any time; kills in mid-transaction, failovers; never a part of one."""
@@ -173,7 +173,7 @@ def test_an_attached_replica_sees_whole_transactions_as_they_come(
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_restarted_node_serves_the_same(
+def test_node_serves_the_same_transactions_after_a_restart(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """From checkpoint and log alone, at any moment, and it goes on from there."""
@@ -198,8 +198,8 @@ def test_dump_output_is_the_same_whether_the_index_is_read_from_cache_or_databas
 ) -> None:
     """Whether a row comes from memory or from the database makes no difference."""
     monkeypatch.setattr(served_rows, "RECENT_ROWS", recent)
-    test_an_attached_replica_sees_whole_transactions_as_they_come()
-    test_a_gtid_dump_gives_exactly_what_is_missing()
+    test_replicas_receive_only_whole_transactions_despite_crashes_and_failovers()
+    test_gtid_dump_sends_exactly_the_transactions_the_replica_lacks()
 
 
 def _without_renamed(events: list[bytes]) -> list[bytes]:

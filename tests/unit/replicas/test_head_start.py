@@ -130,7 +130,7 @@ async def test_non_blocking_client_ahead_of_the_relay_gets_error_1105_instead_of
         assert code_of(replica) == 1105
 
 
-async def test_replica_can_wait_at_a_source_position_that_the_relay_has_not_yet_recorded(
+async def test_replica_waits_at_a_source_position_that_the_relay_has_not_reached(
     autojump_clock: object,
 ) -> None:
     """The source has left out its last transaction, and a member is too old to store that."""
@@ -142,7 +142,7 @@ async def test_replica_can_wait_at_a_source_position_that_the_relay_has_not_yet_
         assert set(replica.kinds) == {f"rotate* {place}", "15", f"beat1 {place}"}
 
 
-async def test_stale_source_gtid_set_does_not_cause_a_newly_connected_replica_to_be_refused(
+async def test_new_replica_is_not_refused_based_on_a_stale_source_gtid_set(
     autojump_clock: object,
 ) -> None:
     """The source may have written the replica's transactions since."""
@@ -155,7 +155,7 @@ async def test_stale_source_gtid_set_does_not_cause_a_newly_connected_replica_to
         assert replica.refusal is None
 
 
-async def test_a_failover_to_a_source_without_the_replicas_gtids_ends_the_wait(
+async def test_waiting_replica_is_refused_after_failover_to_a_source_without_its_gtids(
     autojump_clock: object,
 ) -> None:
     scene = Scene(having("a:3"))
@@ -173,7 +173,7 @@ async def test_a_failover_to_a_source_without_the_replicas_gtids_ends_the_wait(
 
 @pytest.mark.parametrize("is_clock_known", [True, False])
 @pytest.mark.parametrize(("age", "code"), [(5, None), (-5, 1236)])
-async def test_waiting_replica_is_refused_if_the_source_reuses_its_gtid_after_it_connected(
+async def test_waiting_replica_is_refused_if_the_source_reuses_one_of_its_gtids(
     age: int, code: int | None, is_clock_known: bool, autojump_clock: object
 ) -> None:
     """The source crashes, and may lose the transaction and use its GTID again."""
@@ -217,7 +217,7 @@ async def test_waiting_replicas_share_their_queries_to_the_source(autojump_clock
 
 
 @pytest.mark.parametrize("ending", ["replaced", "writable", "no new file"])
-async def test_former_primary_attached_as_replica_waits_until_the_relay_changes_source(
+async def test_former_primary_waits_as_a_replica_until_the_relay_switches_source(
     ending: str, autojump_clock: object
 ) -> None:
     scene = Scene(having(""))

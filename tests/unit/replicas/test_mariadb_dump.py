@@ -116,7 +116,7 @@ async def test_mariadb_dump_skips_transactions_per_domain_up_to_the_replica_posi
 
 @pytest.mark.parametrize("until", [{}, {"until": MariadbGtidPosition.parse("0-1-7")}])
 @pytest.mark.parametrize("last", range(1, 8))
-async def test_dump_limited_to_a_recovery_end_point_matches_a_source_ending_there(
+async def test_recovery_dump_matches_a_source_whose_binlog_ends_at_the_recovery_target(
     last: int, until: dict[str, MariadbGtidPosition]
 ) -> None:
     """A replica is told the same; a position that comes later is not reached."""
@@ -136,7 +136,7 @@ async def test_dump_limited_to_a_recovery_end_point_matches_a_source_ending_ther
         assert replica.finished == expected.finished == (last == 7 and bool(until))
 
 
-async def test_recovery_view_of_the_log_hides_gtid_domains_that_start_after_the_target() -> None:
+async def test_recovery_dump_hides_gtid_domains_that_start_after_the_target() -> None:
     """The row with the end says what it has up to there, and so names no later domain."""
     file = MariaDBFile().begin().insert(1).insert(2)
     end = LogEnd(ordinal=1, file=FILE, position=file.position, executed=GtidSet.parse("0-1-2"))
@@ -266,7 +266,7 @@ async def test_binlog_gtid_pos_is_computed_for_every_binlog_position(
     ],
 )
 @pytest.mark.parametrize("batch_bytes", [300, 16 << 20])
-async def test_the_position_in_a_domain_is_validated_when_the_domain_first_appears(
+async def test_replica_gtid_position_is_validated_when_its_domain_first_appears(
     had: str, server: int, first: int, text: str, batch_bytes: int
 ) -> None:
     """An earlier master's position in it must not leave out this one's transactions."""
@@ -316,7 +316,7 @@ async def test_a_replica_waits_for_a_domain_that_only_the_source_has(
     assert [int.from_bytes(event[27:31], "little") for event in gtids] == [0, 0, 5]
 
 
-async def test_gtid_ignore_duplicates_lets_a_replica_be_ahead_of_the_relay() -> None:
+async def test_gtid_ignore_duplicates_allows_a_replica_to_be_ahead_of_the_relay() -> None:
     """It got there by another way; it gets what follows, once that is here."""
     file = MariaDBFile().begin()
     for number in range(1, 4):

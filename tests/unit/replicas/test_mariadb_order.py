@@ -78,7 +78,7 @@ def logs(draw: st.DrawFn) -> list[Gtid | None]:
 
 @settings(max_examples=60, deadline=None)
 @given(log=logs(), batch_bytes=st.sampled_from([300, 700, 1 << 20]), data=st.data())
-def test_a_position_is_a_place_in_the_log(
+def test_mariadb_gtid_positions_select_transactions_by_log_order(
     log: list[Gtid | None], batch_bytes: int, data: st.DataObject
 ) -> None:
     """Each domain from any place up to any other: in the log, after a restart, after a purge, from
@@ -130,7 +130,7 @@ def test_a_position_is_a_place_in_the_log(
 
 @settings(max_examples=60, deadline=None)
 @given(log=logs(), data=st.data())
-def test_nothing_is_left_out_with_what_was_given_up(
+def test_dump_omits_discarded_mariadb_transactions_and_no_others(
     log: list[Gtid | None], data: st.DataObject
 ) -> None:
     """From any place, also one that was given up itself."""
@@ -151,7 +151,7 @@ def test_nothing_is_left_out_with_what_was_given_up(
 
 
 @pytest.mark.parametrize(("after", "is_served"), [([], True), ([(0, 2, 11)], False)])
-async def test_dump_after_a_purge_is_served_only_if_the_purged_gtids_were_discarded(
+async def test_mariadb_dump_can_skip_purged_gtids_only_if_they_were_discarded_at_failover(
     after: list[Gtid], *, is_served: bool
 ) -> None:
     node = holding(*files_of((0, 1, 10), (0, 1, 11), *after, ROTATE, (0, 2, 12), ROTATE))
@@ -165,7 +165,7 @@ async def test_dump_after_a_purge_is_served_only_if_the_purged_gtids_were_discar
 TWO_MASTERS = [(0, 1, 1), (0, 2, 2), (0, 2, 3), (0, 1, 2), ROTATE, (0, 1, 3), (0, 1, 4), ROTATE]
 
 
-async def test_a_log_restored_from_the_archive_keeps_the_gtid_order_at_its_start() -> None:
+async def test_log_restored_from_the_archive_preserves_the_initial_mariadb_gtid_order() -> None:
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS)))
     await archive.archive_all()
     with TemporaryDirectory() as directory:
@@ -177,7 +177,7 @@ async def test_a_log_restored_from_the_archive_keeps_the_gtid_order_at_its_start
         restored.close()
 
 
-async def test_archive_retention_keeps_binlogs_a_backup_needs_despite_out_of_order_gtids() -> None:
+async def test_archive_keeps_binlogs_needed_by_a_backup_with_out_of_order_gtids() -> None:
     archive = ArchivedNode(holding(*files_of(*TWO_MASTERS, (0, 1, 5), ROTATE)))
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
@@ -189,7 +189,7 @@ async def test_archive_retention_keeps_binlogs_a_backup_needs_despite_out_of_ord
 
 
 @pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
-async def test_a_recovery_cannot_end_at_a_gtid_below_an_earlier_sequence_number(
+async def test_mariadb_recovery_cannot_end_at_an_out_of_order_gtid(
     batch_bytes: int,
 ) -> None:
     """MASTER_GTID_WAIT compares numbers. A backup from after the end is not taken for older."""
@@ -217,7 +217,9 @@ def test_only_out_of_order_mariadb_gtids_require_the_newer_raft_command_version(
     assert not rising.relay.state.resume_point().allows_out_of_order_sequences
 
 
-async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_source() -> None:
+async def test_gtids_discarded_at_failover_are_omitted_from_the_position_sent_to_the_source() -> (
+    None
+):
     """A replica that has it goes on with the next source's transaction of the same number."""
     node = holding(*files_of((0, 1, 10), (0, 1, 11)))
     stray = GtidSet.parse("0-1-11..11")
@@ -236,7 +238,7 @@ async def test_gtids_given_up_in_a_failover_are_not_in_the_position_sent_to_the_
     assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
 
 
-async def test_accepted_gap_can_end_below_the_highest_mariadb_sequence_number() -> None:
+async def test_accepted_gap_may_end_at_an_out_of_order_mariadb_sequence_number() -> None:
     node = holding(*files_of((0, 1, 1), (0, 2, 9)))
     node.command(
         Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True))

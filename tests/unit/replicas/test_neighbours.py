@@ -140,7 +140,7 @@ async def test_replica_list_is_resent_to_a_peer_after_a_call_whose_reply_was_los
             assert second.replicas(1, 0) == ()
 
 
-async def test_closing_listener_announces_draining_and_waits_for_replicas_to_move(
+async def test_listener_shutdown_waits_for_replicas_to_move_to_other_nodes(
     autojump_clock: trio.abc.Clock,
 ) -> None:
     """All members know it at once; it waits for them, but not for ever and not in vain."""

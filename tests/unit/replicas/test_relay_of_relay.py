@@ -62,7 +62,7 @@ def pull(upstream: RelayNode, relay: RelayNode, data: st.DataObject, *, whole: b
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=100, deadline=None)
-def test_a_relay_of_a_relay_holds_the_same(
+def test_chained_relay_stores_the_same_binlogs_as_its_upstream_relay(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """Every file byte for byte, after sessions that ended anywhere while the log grew.
@@ -93,7 +93,7 @@ def test_a_relay_of_a_relay_holds_the_same(
     assert visible_bytes(relay) == held
 
 
-def test_chained_relay_batch_command_carries_the_upstream_packets_unchanged() -> None:
+def test_chained_relay_stores_upstream_packets_unchanged_in_raft_entries() -> None:
     """The entry holds the packets behind the meta, so that what was ingested is what is served."""
     feed = history([("commit", [5]), ("send", 100)])
     relay = RelayNode()

@@ -57,7 +57,7 @@ async def test_repeated_failed_logins_of_one_tool_do_not_delay_other_clients(
         assert await attempt(server, PASSWORD, program="mysqld") == (OK, 0)
 
 
-async def test_undelayed_repeated_login_gets_the_same_reply_for_right_and_wrong_password(
+async def test_retry_after_a_failed_login_does_not_reveal_whether_the_password_is_right(
     autojump_clock,
 ) -> None:
     async with serving() as server:
@@ -65,7 +65,7 @@ async def test_undelayed_repeated_login_gets_the_same_reply_for_right_and_wrong_
         assert await attempt(server, PASSWORD) == await attempt(server, "another")
 
 
-async def test_password_guesses_using_a_tools_program_name_get_growing_delays(
+async def test_password_guessing_is_delayed_even_under_a_known_tools_program_name(
     autojump_clock,
 ) -> None:
     """Only a new process has its password checked, and repetitions do not reset the count."""

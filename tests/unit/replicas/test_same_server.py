@@ -106,7 +106,7 @@ async def test_replica_promoted_to_source_is_not_disconnected_from_the_relay() -
 
 
 @pytest.mark.parametrize(("has", "is_served"), [("a:1-3", True), ("a:1-2", False)])
-async def test_old_source_needs_a_new_server_id_to_fetch_its_own_lost_transactions(
+async def test_old_source_needs_a_new_server_id_to_fetch_transactions_it_lost(
     has: str, *, is_served: bool
 ) -> None:
     """It would skip its own transactions, although it no longer has them."""

@@ -54,7 +54,7 @@ async def read(client: trio.SSLStream, count: int) -> bytes:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_tls_sink_sends_a_small_buffer_without_yielding_to_the_event_loop(
+async def test_small_tls_write_completes_without_yielding_to_the_event_loop(
     version: ssl.TLSVersion, connected: Callable[..., object]
 ) -> None:
     """Without a turn of the event loop, and the client can read all of it."""
@@ -146,7 +146,7 @@ async def test_send_file_over_tls_delivers_exactly_the_files_packets(
         assert await read(client, 3) == b"end"
 
 
-async def test_tls_send_of_a_truncated_file_raises_and_marks_the_sink_broken(
+async def test_tls_send_of_a_truncated_file_raises_and_marks_the_connection_broken(
     connected: Callable[..., object], tmp_path: Path
 ) -> None:
     """No error packet may follow, because the replica may have half a packet."""
@@ -158,7 +158,7 @@ async def test_tls_send_of_a_truncated_file_raises_and_marks_the_sink_broken(
         assert sink.is_broken
 
 
-async def test_tls_send_to_a_disconnected_client_raises_and_marks_the_sink_broken(
+async def test_tls_send_to_a_disconnected_client_raises_and_marks_the_connection_broken(
     connected: Callable[..., object],
 ) -> None:
     """The rest of the buffer tells."""

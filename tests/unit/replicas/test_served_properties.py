@@ -78,7 +78,7 @@ def test_the_address_reported_to_the_source_prefers_this_nodes_listener() -> Non
     assert properties.reported("10.0.0.9:3306") == ("relay-1", 3390)
 
 
-async def test_gtids_in_the_newest_file_update_gtid_mode_before_the_source_is_queried() -> None:
+async def test_gtid_mode_is_inferred_from_the_newest_binlog_before_the_source_is_queried() -> None:
     """GTIDs are switched on online, and a replica that restarts at once is not refused."""
     node = RelayNode()
     properties = properties_of(node)
@@ -93,9 +93,7 @@ async def test_gtids_in_the_newest_file_update_gtid_mode_before_the_source_is_qu
     assert properties.gtid_mode == "ON_PERMISSIVE"
 
 
-async def test_recovery_user_sees_binlog_list_gtid_sets_and_events_end_at_the_recovery_target() -> (
-    None
-):
+async def test_recovery_user_sees_binlogs_and_gtids_only_up_to_the_recovery_target() -> None:
     """Files, sets and events, by every way to ask; the rest is as the server is now."""
     node = RelayNode()
     first, second, third = (binlog(n, range(3 * n - 2, 3 * n + 1)) for n in (1, 2, 3))

@@ -81,7 +81,7 @@ async def test_dump_from_disk_ends_with_an_eof_or_error_packet(tmp_path: Path) -
             assert (await client.error()).code == 1236
 
 
-async def test_reconnecting_replica_ends_its_older_dump_with_error_1236(tmp_path: Path) -> None:
+async def test_reconnecting_replica_causes_error_1236_on_its_previous_dump(tmp_path: Path) -> None:
     """The older one is told why in a packet with the next number; the newer one is served."""
     async with serving(tmp_path) as (server, _), client_of(server) as older:
         await dump(older)

@@ -68,7 +68,7 @@ def commit(feed: Feed, *sizes: int) -> None:
 
 @given(actions=steps, data=st.data())
 @settings(max_examples=150, deadline=None)
-def test_served_together_or_alone_a_replica_is_sent_the_same(
+def test_shared_sender_and_individual_dump_send_a_replica_the_same_events(
     actions: list[tuple[str, object]], data: st.DataObject
 ) -> None:
     """Whatever happens to the log and whatever sockets take; never a part of a transaction."""
@@ -120,7 +120,7 @@ def facts(replica: Replica) -> tuple[object, ...]:
 
 
 @pytest.mark.parametrize("sizes", [(5, 70), (5,) * 40], ids=["few packets", "many"])
-async def test_shared_sender_delivers_new_events_to_all_caught_up_replicas(sizes) -> None:
+async def test_new_events_are_broadcast_to_all_caught_up_replicas(sizes) -> None:
     """Each with its own sequence numbers; counters and positions as if it were alone."""
     feed, many = one_transaction(), [Together(waiting()) for _ in range(300)]
     for number, replica in enumerate(many):
@@ -141,7 +141,7 @@ async def test_shared_sender_delivers_new_events_to_all_caught_up_replicas(sizes
             assert replica.progress.next_sequence == (numbers[-1] + 1) & 255
 
 
-async def test_slow_replica_does_not_delay_others_and_rejoins_the_shared_sender() -> None:
+async def test_slow_replica_does_not_delay_others_and_rejoins_the_event_broadcast() -> None:
     """The rest goes out first, then what came meanwhile, and then it is served with all others."""
     feed, slow, quick = one_transaction(), Together(waiting()), Together(waiting())
     async with sending(feed) as (sender, nursery):
@@ -164,7 +164,7 @@ async def test_slow_replica_does_not_delay_others_and_rejoins_the_shared_sender(
         assert (slow.at_once, slow.raw) == (had + 1, quick.raw)
 
 
-async def test_a_replica_joins_the_shared_sender_under_continuous_writes() -> None:
+async def test_replica_catches_up_and_joins_the_event_broadcast_under_continuous_writes() -> None:
     """The log grows while each buffer is sent, so the dump is always a little behind."""
     feed = one_transaction()
 
@@ -181,7 +181,7 @@ async def test_a_replica_joins_the_shared_sender_under_continuous_writes() -> No
         assert transactions_in(replica) == missing(feed, gtids("a:1"))
 
 
-async def test_shared_sender_sends_nothing_more_to_a_cancelled_dump() -> None:
+async def test_event_broadcast_stops_sending_to_a_cancelled_dump() -> None:
     """Not even if the sender is in the middle of its round; a packet that has begun is finished."""
     feed, many = (
         one_transaction(),
@@ -297,7 +297,7 @@ def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     return said
 
 
-async def test_rotations_large_batches_and_gaps_bypass_the_shared_sender(
+async def test_rotations_large_batches_and_gaps_are_sent_to_each_replica_individually(
     looked_at: list[object],
 ) -> None:
     """The next file, the ROTATE before it, what is large or behind a gap; then all are together
@@ -333,7 +333,7 @@ async def test_rotations_large_batches_and_gaps_bypass_the_shared_sender(
         assert together.kinds[-5].startswith("beat")
 
 
-async def test_shared_sender_skips_transactions_already_in_a_replicas_gtid_set() -> None:
+async def test_event_broadcast_skips_transactions_already_in_a_replicas_gtid_set() -> None:
     """Which others at the same place lack."""
     feed = one_transaction()
     has, lacks = Together(waiting("a:1,b:3")), Together(waiting())
@@ -349,7 +349,7 @@ async def test_shared_sender_skips_transactions_already_in_a_replicas_gtid_set()
         has.check()
 
 
-async def test_shared_sender_skips_a_binlogs_closing_event_after_a_skipped_transaction() -> None:
+async def test_event_broadcast_skips_a_binlogs_last_event_after_a_skipped_transaction() -> None:
     """As in a dump that is served alone, and in MySQL's."""
     feed = one_transaction()
     alone, together = Replica(waiting("a:1,b:3")), Together(waiting("a:1,b:3"))
@@ -389,7 +389,7 @@ async def test_a_failing_dump_does_not_affect_other_dumps() -> None:
 
 
 @pytest.mark.parametrize("ends", [False, True])
-async def test_shared_sender_keeps_packets_intact_when_socket_buffers_fill(*, ends: bool) -> None:
+async def test_event_broadcast_keeps_packets_intact_when_socket_buffers_fill(*, ends: bool) -> None:
     """With real sockets: some readers stop, one is killed with half a packet, and all is whole."""
     feed = one_transaction()
     readers = [Attached(waiting()) for _ in range(6)]

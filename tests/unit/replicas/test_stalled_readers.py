@@ -80,7 +80,7 @@ def tls(directory: Path) -> Attach:
 
 @pytest.mark.parametrize("size", [100_000, 10 << 20])
 @pytest.mark.parametrize("how", ["zlib", "zstd", "tls", "zstd in tls"])
-async def test_each_stalled_reader_holds_only_one_slice_of_memory(
+async def test_stalled_binlog_reader_holds_only_one_buffer_in_memory(
     how: str, size: int, tmp_path: Path
 ) -> None:
     """Not the log, and not one of its largest packets, neither encrypted nor compressed."""

@@ -38,7 +38,7 @@ async def test_cancelled_send_completes_the_current_buffer(autojump_clock) -> No
     assert not sink.is_broken
 
 
-async def test_send_to_a_non_reading_client_times_out_and_marks_the_sink_broken(
+async def test_send_to_a_stalled_client_times_out_and_marks_the_connection_broken(
     autojump_clock,
 ) -> None:
     """The send ends after its limit. Half a packet may have been sent, and the sink says so."""
@@ -181,7 +181,7 @@ async def test_cancelled_send_of_a_small_buffer_still_delivers_the_whole_buffer(
     assert not pair.sink.is_broken
 
 
-async def test_send_to_a_disconnected_client_raises_and_marks_the_sink_broken(pairs) -> None:
+async def test_send_to_a_disconnected_client_raises_and_marks_the_connection_broken(pairs) -> None:
     """It is noticed with the second small buffer at the latest."""
     pair = pairs()
     await pair.far.aclose()
@@ -217,7 +217,9 @@ async def test_sendfile_delivers_exactly_the_requested_packets_and_closes_the_fi
     assert not packets.open_now
 
 
-async def test_unsupported_sendfile_raises_before_sending_and_leaves_the_sink_usable(pairs) -> None:
+async def test_unsupported_sendfile_raises_before_sending_and_leaves_the_connection_usable(
+    pairs,
+) -> None:
     """The sink can still be used: the packets may go through memory."""
     pair = pairs()
     with pytest.raises(FileNotSendableError):
@@ -244,7 +246,7 @@ async def test_cancelled_sendfile_completes_the_current_packets(tmp_path: Path, 
     assert not packets.open_now
 
 
-async def test_sendfile_to_a_non_reading_client_times_out_and_marks_the_sink_broken(
+async def test_sendfile_to_a_stalled_client_times_out_and_marks_the_connection_broken(
     tmp_path: Path, pairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the time limit for a buffer, or earlier if the dump is being ended."""
@@ -284,7 +286,7 @@ async def test_sendfile_to_a_disconnected_replica_raises(tmp_path: Path, pairs) 
         assert not packets.open_now
 
 
-async def test_sendfile_of_a_purged_file_raises_and_leaves_the_sink_usable(
+async def test_sendfile_of_a_purged_file_raises_and_leaves_the_connection_usable(
     tmp_path: Path, pairs
 ) -> None:
     """Nothing was sent, so the client can still be told."""
@@ -297,7 +299,7 @@ async def test_sendfile_of_a_purged_file_raises_and_leaves_the_sink_usable(
     assert await pair.read(3) == b"why"
 
 
-async def test_sendfile_of_a_truncated_file_raises_and_marks_the_sink_broken(
+async def test_sendfile_of_a_truncated_file_raises_and_marks_the_connection_broken(
     tmp_path: Path, pairs
 ) -> None:
     """Half a packet may have been sent."""

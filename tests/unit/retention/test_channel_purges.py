@@ -124,7 +124,7 @@ async def test_low_traffic_channel_does_not_block_purging_the_shared_raft_log(
 
 
 @pytest.mark.parametrize("named", [True, False])
-async def test_open_binlog_of_the_channel_that_fills_the_disk_reserve_is_not_purged(
+async def test_active_binlog_of_the_channel_that_fills_the_disk_quota_is_not_purged(
     autojump_clock, named: bool
 ) -> None:
     """Neither the named one nor the default one: the receiver stops for it, as it always did."""
@@ -253,7 +253,7 @@ async def test_an_unfinished_transaction_does_not_block_purging_the_log(
     assert [row.index for row in await rig.named.relay.read_rows(0, 9)] == [index]
 
 
-async def test_purge_cannot_free_log_space_behind_another_channels_oversized_active_binlog(
+async def test_oversized_active_binlog_of_one_channel_blocks_freeing_shared_log_space(
     autojump_clock,
 ) -> None:
     """Where the log begins with an open file that is not to be cut, the reserve is exceeded, if it

@@ -4,7 +4,7 @@ from kingbus import metrics
 from tests.support.relay.purger import Rig
 
 
-async def test_seconds_until_cut_off_metric_is_not_zero_while_the_binlog_still_exists(
+async def test_time_until_purge_metric_is_nonzero_while_the_needed_binlog_exists(
     autojump_clock,
 ) -> None:
     """0 seconds would fire the alert that says its file is purged."""

@@ -26,7 +26,7 @@ SECOND = 2  # the other member's id
 LATER = 4e9
 
 
-async def test_the_leader_purges_files_that_exceed_the_reserve(autojump_clock) -> None:
+async def test_leader_purges_binlogs_that_exceed_the_disk_quota(autojump_clock) -> None:
     """Whole files, as few as will do; the same again changes nothing."""
     rig = Rig()
     rig.reserve_for(len(rig.node.held.log.entries) - rig.index_of(2) + 4)
@@ -78,7 +78,7 @@ async def test_follower_reports_disk_usage_but_does_not_purge(autojump_clock) ->
     }
 
 
-async def test_purge_honours_the_smaller_disk_reserve_of_a_catching_up_member(
+async def test_purge_honours_the_smaller_disk_quota_of_a_lagging_member(
     autojump_clock,
 ) -> None:
     """Its log says nothing yet, and it has announced nothing."""
@@ -179,7 +179,7 @@ async def test_purge_by_age_does_not_wait_for_a_replica_promoted_to_source(autoj
         assert rig.files == rig.all[2:]
 
 
-async def test_promoted_replica_is_dropped_from_retention_as_of_when_it_was_last_seen(
+async def test_promoted_replica_stops_holding_back_purges_from_the_time_it_was_last_seen(
     autojump_clock,
 ) -> None:
     rig = Rig(others=(SECOND,))
@@ -228,7 +228,7 @@ async def test_a_manual_purge_names_the_replicas_it_would_cut_off(autojump_clock
     assert rig.files == rig.all
 
 
-async def test_active_recovery_protects_binlogs_up_to_its_target_from_age_and_manual_purges(
+async def test_running_recovery_protects_its_binlogs_from_age_based_and_manual_purges(
     autojump_clock,
 ) -> None:
     """By age and by hand, until it is gone; but room is made all the same."""
@@ -269,7 +269,7 @@ async def test_the_leader_shares_known_replica_positions_with_all_members(autoju
     assert names == {"here": rig.index_of(2), "there": rig.index_of(3)}
 
 
-async def test_a_metric_warns_before_a_replica_is_cut_off(autojump_clock) -> None:
+async def test_metric_warns_before_binlogs_that_a_replica_needs_are_purged(autojump_clock) -> None:
     """Its metric falls as the log grows, to 0 when its file is gone."""
     rig = Rig()
     rig.attached = [("slow", rig.all[0]), ("quick", rig.all[3])]
@@ -368,7 +368,7 @@ async def test_replicas_whose_dump_was_refused_stay_in_the_replica_list() -> Non
     assert len(rig.purger.seen()) == 2
 
 
-async def test_refused_old_source_is_listed_as_a_replica_only_after_the_failover() -> None:
+async def test_refused_old_source_is_tracked_as_a_replica_only_after_the_failover() -> None:
     """In a switchover the old source may be attached before the relay has left it."""
     rig = Rig()
     old = rig.node.state.source.source_uuid

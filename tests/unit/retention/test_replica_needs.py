@@ -35,7 +35,7 @@ def test_merging_replica_positions_keeps_the_most_recently_seen_position() -> No
     assert here.list_unforgotten_replicas()[0].seen_seconds_ago == 3
 
 
-def test_replica_positions_exchanged_between_nodes_keep_their_last_seen_age() -> None:
+def test_replica_positions_keep_their_last_seen_age_when_sent_between_nodes() -> None:
     """A table that comes back from another node adds nothing, and its entries keep aging."""
     clock = Clock()
     here, there = ReplicaPositionTable(clock), ReplicaPositionTable(clock)
@@ -103,7 +103,7 @@ def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     assert decode_needs([["a", 1, 1.0, 0, "", 0, 99]])[0].dump_refusal_reason == "other"
 
 
-def test_replica_entries_expire_by_age_channel_removal_or_table_limit() -> None:
+def test_tracked_replica_positions_expire_by_age_channel_removal_or_size_limit() -> None:
     """After the given time, or earlier if its channel is removed or there are too many."""
     clock = Clock()
     table = ReplicaPositionTable(clock)
@@ -143,7 +143,7 @@ def test_malformed_replica_position_table_from_a_peer_raises_value_error(told: o
 @pytest.mark.parametrize(
     "wrong", [3, None, [], ["a", 1], ["a", "x", 1.0], ["a", 1, "nan"], ["a", 1e999, 1.0]]
 )
-def test_one_invalid_entry_does_not_discard_the_other_entries(
+def test_invalid_replica_position_from_a_peer_does_not_discard_the_valid_positions(
     wrong: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Otherwise members would forget all replicas because of one. It is logged."""

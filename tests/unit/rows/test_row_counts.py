@@ -39,7 +39,9 @@ def bits(each: list[bool]) -> bytes:
 
 @given(data=st.data(), columns=st.lists(st.sampled_from(list(KINDS)), min_size=1, max_size=20))
 @settings(max_examples=150, deadline=None)
-def test_every_row_is_counted(data: st.DataObject, columns: list[str]) -> None:
+def test_rows_in_row_events_are_counted_correctly_even_with_minimal_images(
+    data: st.DataObject, columns: list[str]
+) -> None:
     """Also where images lack columns, as with a minimal row image."""
     there = data.draw(st.lists(st.booleans(), min_size=len(columns), max_size=len(columns)))
     there[0] = True

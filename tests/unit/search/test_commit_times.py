@@ -102,7 +102,7 @@ async def test_recovery_target_time_uses_immediate_commit_times_and_warns_of_sou
     assert await log.end(70) == (4, ["after 4"]), "more of that time may be on its way"
 
 
-async def test_a_delayed_transaction_with_an_old_commit_time_is_reported_and_found() -> None:
+async def test_search_finds_and_reports_a_delayed_transaction_with_an_old_commit_time() -> None:
     log = Log()
     log.add(10)
     log.add(20)
@@ -121,7 +121,7 @@ async def test_a_delayed_transaction_with_an_old_commit_time_is_reported_and_fou
         (0, 100, False, (2, [])),
     ],
 )
-async def test_a_statement_that_began_before_the_end_time_is_excluded_if_it_ended_later(
+async def test_search_by_end_time_excludes_a_statement_that_finished_after_that_time(
     took: int | None, received: int | None, caught_up: bool, end: tuple[int, list[str]]
 ) -> None:
     """It is left out if its duration or its receipt shows that it ended later."""
@@ -132,7 +132,7 @@ async def test_a_statement_that_began_before_the_end_time_is_excluded_if_it_ende
     assert await log.end(25) == end
 
 
-async def test_end_time_excludes_its_own_second_when_timestamps_lack_fractions() -> None:
+async def test_search_excludes_the_end_times_own_second_if_timestamps_have_no_fractions() -> None:
     log = Log()
     log.add(10, exact=False, took=0)
     log.add(20, exact=False, took=0)
@@ -158,7 +158,7 @@ async def test_event_with_a_future_timestamp_does_not_end_a_search_by_time(
     ("ahead", "until", "end"),
     [(-3600, 105, (2, ["after 3", "before 3"])), (300, 399, (3, ["before 2", "after 3"]))],
 )
-async def test_clock_skew_after_failover_never_includes_later_transactions_without_warning(
+async def test_recovery_by_time_warns_if_clock_skew_after_failover_may_include_later_commits(
     ahead: int, until: int, end: tuple[int, list[str]]
 ) -> None:
     """By whichever clock the time is meant, nothing later is applied in silence."""
@@ -170,7 +170,7 @@ async def test_clock_skew_after_failover_never_includes_later_transactions_witho
     assert await log.end(until) == end
 
 
-async def test_time_search_bounds_an_archived_binlog_by_its_last_receive_time() -> None:
+async def test_search_by_time_uses_the_last_receive_time_of_an_archived_binlog() -> None:
     log = Log()
     log.add(10_000, exact=False, received=10)
     log.rotate(11)
@@ -194,7 +194,9 @@ async def test_time_search_bounds_an_archived_binlog_by_its_last_receive_time() 
     data=st.data(),
 )
 @settings(max_examples=40, deadline=None)
-def test_skipping_loses_nothing(steps: list[tuple[int, int, bool]], data: st.DataObject) -> None:
+def test_search_by_time_is_correct_despite_source_clock_jumps(
+    steps: list[tuple[int, int, bool]], data: st.DataObject
+) -> None:
     """However the source's clock jumps, an end and a search go by the real times."""
     log, times = Log(), [0]
     for pause, wrong, rotates in steps:

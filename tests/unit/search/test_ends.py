@@ -71,7 +71,7 @@ logs = st.lists(st.lists(st.integers(0, 3), max_size=6), min_size=1, max_size=5)
 
 @given(steps=logs, size=st.integers(1, 12), purged=st.integers(0, 4), data=st.data())
 @settings(max_examples=60, deadline=None)
-def test_every_end_is_right_after_a_transaction(
+def test_recovery_end_point_always_falls_on_a_transaction_boundary(
     steps: list[list[int]], size: int, purged: int, data: st.DataObject
 ) -> None:
     """Wherever files and batches begin, and however much of it only the archive has."""
@@ -204,7 +204,7 @@ async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
         (26, 25, 25),
     ],
 )
-async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_still_arrive(
+async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_arrive(
     until: int, quiet: int | None, received_until: int | None
 ) -> None:
     """With transactions in the seconds 10 and 20. Otherwise it says up to when it would be."""

@@ -63,7 +63,7 @@ def test_a_search_reports_transactions_that_it_cannot_read() -> None:
     assert description.rows() is None
 
 
-def test_only_the_head_of_a_large_statement_is_decompressed() -> None:
+def test_search_decompresses_only_the_start_of_a_large_statement() -> None:
     packed = b"\x84" + (1 << 30).to_bytes(4) + zlib.compress(bytes(1000))
     assert len(decompress_mariadb_data(packed, 0, bytes_max=DECOMPRESSED_BYTES_MAX, head=10)) <= 11
     with pytest.raises(MalformedEventError, match="too many to be decompressed"):

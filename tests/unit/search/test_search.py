@@ -164,7 +164,7 @@ def touches(transaction: Sequence[Change] | str, table: Table | None, kind: str)
     step=st.sampled_from([1, 500, 1 << 20]),
 )
 @settings(max_examples=60, deadline=None)
-def test_exactly_the_matching_transactions_are_found(
+def test_search_returns_exactly_the_matching_transactions_from_log_and_archive(
     files: list[list[Sequence[Change] | str]],
     size: int,
     tables: list[Table],

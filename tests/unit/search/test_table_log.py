@@ -24,7 +24,7 @@ OWN = Table("shop", "orders")
     anywhere=st.sets(st.integers(2, 60), max_size=3),
     skipped=st.integers(0, 3),
 )
-def test_whole_transactions_from_the_position_on(
+def test_table_filtered_read_returns_whole_transactions_from_the_start_position(
     owns: list[bool], between: set[int], anywhere: set[int], skipped: int
 ) -> None:
     node, file = RelayNode(), new_file(1, 0)
@@ -57,7 +57,7 @@ def test_whole_transactions_from_the_position_on(
     )
 
 
-def test_table_filtered_read_keeps_statements_on_other_names_since_they_may_be_views() -> None:
+def test_table_filtered_read_keeps_statements_on_other_tables_that_may_be_views() -> None:
     node, file = RelayNode(), new_file(1, 0)
     position = file.events[-1].end
     run(file, 1, "DELETE FROM a_view")

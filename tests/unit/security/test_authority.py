@@ -84,7 +84,7 @@ def test_tls_handshake_fails_for_a_certificate_from_another_cluster(tmp_path: Pa
         identities(stranger, context(tmp_path, OURS, server=True))
 
 
-def test_tls_trusts_later_ca_generations_but_not_earlier_generations(tmp_path: Path) -> None:
+def test_tls_trusts_newer_rotated_cas_but_not_older_cas(tmp_path: Path) -> None:
     """So a change needs no moment at which all members do the same."""
     ahead = context(
         tmp_path, OURS, server=False, generation=1 + TRUSTED_FUTURE_GENERATIONS, trusts_from=1

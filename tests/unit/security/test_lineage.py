@@ -91,7 +91,7 @@ def test_client_certificate_from_the_previous_ca_is_accepted_after_rotation(tmp_
     assert found == [False, False, True, True]
 
 
-def test_pinned_ca_fingerprint_also_accepts_the_cas_that_replaced_it_by_rotation() -> None:
+def test_pinned_ca_fingerprint_also_accepts_successor_cas_after_rotation() -> None:
     """It stands for what has followed it, and only for that."""
     present = x509.load_pem_x509_certificate(NOW.trust.authority.certificate().encode())
     for authority in STEPS:

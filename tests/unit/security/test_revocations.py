@@ -27,7 +27,7 @@ def shown(
         (NO_TLS_CONNECTION, False),
     ],
 )
-def test_revoking_a_name_covers_earlier_certificates_but_not_later_certificates(
+def test_revoking_a_name_invalidates_only_certificates_issued_before_the_revocation(
     client: ConnectionTls, is_revoked: bool
 ) -> None:
     """Also by a leader whose clock was ahead, and none that is issued later."""

@@ -20,7 +20,9 @@ from tests.support.small_disk import FILLER, small_disk
 
 
 @given(st.text(max_size=200), st.sampled_from(["a", "source-password"]))
-def test_what_is_sealed_opens_with_the_same_key_and_purpose_only(text: str, purpose: str) -> None:
+def test_encrypted_secret_decrypts_only_with_the_same_key_and_purpose(
+    text: str, purpose: str
+) -> None:
     """Seal and open are inverse; another key or another purpose is refused."""
     secret = ClusterSecret.generate()
     sealed = secret.seal(text, purpose)

@@ -41,7 +41,7 @@ def test_member_that_missed_a_rotation_adopts_the_newer_ca_from_a_peers_certific
     assert trust.updated_from_certificate(shown_by(ClusterSecret.generate(), 3)) == trust
 
 
-def test_trust_bundle_excludes_earlier_ca_generations() -> None:
+def test_trust_bundle_excludes_cas_from_before_the_last_rotation() -> None:
     """The coming ones are, and those of the next key."""
     trust = TrustedAuthorities(secret=PRESENT, generation=3, next_secret=NEXT)
     accepted = x509.load_pem_x509_certificates(trust.accepted_authorities_pem().encode())
@@ -81,7 +81,7 @@ def test_old_cluster_key_is_accepted_until_every_member_has_the_new_key() -> Non
     )
 
 
-def test_newer_ca_learned_from_peers_is_kept_while_the_raft_log_is_replayed() -> None:
+def test_newer_ca_learned_from_peers_survives_raft_log_replay() -> None:
     """A member that catches up applies each change by itself."""
     seen = TrustedAuthorities(secret=PRESENT, generation=6, next_secret=NEXT)
     for generation, precedes in ((1, True), (5, True), (6, False), (7, False)):

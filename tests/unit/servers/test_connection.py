@@ -33,7 +33,7 @@ TLS_REQUEST_BYTES = 36
 @given(st.binary(max_size=90))
 @example(X_PROTOCOL)
 @settings(max_examples=60, deadline=None)
-def test_whatever_a_peer_says_first_only_ends_the_login(payload: bytes) -> None:
+def test_garbage_server_greeting_fails_the_login_with_a_source_error(payload: bytes) -> None:
     """Such as another service at a mistyped port; any other exception would end the leader."""
 
     async def main() -> None:
@@ -151,7 +151,7 @@ async def test_plaintext_password_is_sent_only_to_a_trusted_server(way: str, tls
 
 
 @pytest.mark.parametrize("demand", PasswordDemand)
-def test_verify_ca_tls_permits_plaintext_password_auth_to_an_untrusted_server(
+def test_verify_ca_mode_allows_sending_a_cleartext_password_over_tls(
     demand: PasswordDemand,
 ) -> None:
     check_password_may_be_sent(demand, is_trusted=False, tls_mode="verify-ca", is_encrypted=True)

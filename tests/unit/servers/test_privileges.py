@@ -93,7 +93,7 @@ def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
 
 
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
-def test_the_guard_is_granted_the_privileges_that_its_procedures_declare(server: str) -> None:
+def test_guard_account_is_granted_all_privileges_that_its_procedures_need(server: str) -> None:
     needs = (
         promotion.REQUIRED_PROMOTION_PRIVILEGES
         + promotion.OPTIONAL_PROMOTION_PRIVILEGES

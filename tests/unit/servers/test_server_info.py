@@ -134,7 +134,7 @@ def test_dump_request_by_gtid_set_has_an_empty_file_name_and_the_full_gtid_set()
     assert body.endswith(gtids(f"{UUID}:1-15").encode())
 
 
-def test_accepting_a_gtid_gap_increments_the_source_epoch_for_the_same_server():
+def test_accepting_a_gtid_gap_starts_a_new_binlog_epoch_on_the_same_source():
     """So that it is asked by set, and nothing joins the file before the gap."""
     state = RelayState()
     known = ReceiverSession(epoch=1, source_uuid=UUID)
@@ -241,7 +241,7 @@ def begun(mode):
     return state
 
 
-def test_position_mode_resumes_only_from_the_same_server():
+def test_file_position_replication_resumes_only_from_the_same_server():
     """Sets are not compared; another server is refused, and so is another mode than the first."""
     wanted = config(mode="position")
     strange = source_info(gtid_executed=gtids(f"{OTHER}:1"), gtid_purged=gtids(f"{OTHER}:1"))
@@ -302,7 +302,7 @@ class Files:
         return self.is_empty
 
 
-async def test_start_from_selects_the_oldest_current_or_named_binlog_in_position_mode():
+async def test_start_from_option_selects_the_oldest_current_or_a_named_binlog():
     """At the oldest file, at the one that is written now, or at one that is named."""
 
     def by_position(**settings):
@@ -314,7 +314,7 @@ async def test_start_from_selects_the_oldest_current_or_named_binlog_in_position
     assert await by_position(start_from="bin.000004") == "bin.000004"
 
 
-async def test_empty_relay_starts_by_gtid_set_unless_that_would_skip_the_first_binlog():
+async def test_empty_relay_requests_a_gtid_dump_unless_that_would_skip_the_first_binlog():
     """By set; at the oldest file only if a dump by set would leave that out."""
     new = Files(begins_empty=True)
     assert await choose_start_binlog_file(config(), Files()) is None
@@ -374,7 +374,7 @@ def test_mariadb_source_lacking_all_of_the_relays_gtid_domains_is_refused():
         assert "the source lacks: 0-1-50,7-1-1" in str(error)
 
 
-def test_mariadb_is_always_sent_com_binlog_dump():
+def test_mariadb_source_is_always_asked_for_binlogs_with_com_binlog_dump():
     """By position as MySQL; by GTID without a file, the position being told before."""
     by_file = point(position=2500, dump_position=2305)
     assert mariadb_start_gtid_position(by_file) is None
@@ -410,7 +410,9 @@ LISTENERS = {
         ((), "10.0.0.9:3306", ("here", 0)),
     ],
 )
-def test_address_registered_with_the_source_prefers_this_members_listener(members, source, told):
+def test_relay_registers_its_own_listener_address_with_the_source_if_it_has_one(
+    members, source, told
+):
     """This member's listener first; all members are the same to a replica."""
     servers = {
         number: ServerConfig(member_id=number, address=address, started=started)
@@ -477,7 +479,7 @@ def test_gtid_owned_is_parsed_without_its_thread_ids(text, expected):
     assert parse_gtid_owned(text) == gtids(expected)
 
 
-def test_start_from_earliest_now_or_a_gtid_set_selects_the_initial_gtid_set():
+def test_start_from_option_determines_the_initial_gtid_set():
     """earliest: behind what is purged; now: behind everything; or behind a set."""
     assert start_set(config(), source_info()) == gtids(f"{UUID}:1-2")
     assert start_set(config(start_from="earliest"), source_info()) == gtids(f"{UUID}:1-2")
@@ -486,7 +488,7 @@ def test_start_from_earliest_now_or_a_gtid_set_selects_the_initial_gtid_set():
     assert as_source(source_info(), start_from=f"{UUID}:1").code == "gap"
 
 
-def test_the_epoch_increases_when_the_source_changes():
+def test_binlog_epoch_counter_increases_when_the_source_server_changes():
     """The same uuid keeps it; another uuid, or another file under a held name, raises it."""
     state = RelayState()
     plan = plan_replication_session(state, config(), source_info(), new_epoch=False)

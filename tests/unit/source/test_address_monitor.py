@@ -34,7 +34,7 @@ class Server:
 
 
 @pytest.mark.parametrize("error", [SourceLoginError("denied"), SourceRefusedError("locked")])
-async def test_monitor_retries_a_refused_source_login_only_after_another_login_succeeds(
+async def test_monitor_retries_a_refused_login_only_after_another_login_to_the_source_works(
     error, autojump_clock
 ):
     server = Server(error)

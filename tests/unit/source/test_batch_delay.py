@@ -44,7 +44,7 @@ def test_later_transactions_do_not_extend_the_batching_delay_of_the_first(in_fli
     assert pause_after(gathering, 0, due, in_flight=in_flight) is None
 
 
-def test_batch_spacing_starts_only_after_a_slow_log_write_ends():
+def test_batch_interval_is_measured_from_the_end_of_a_slow_log_write():
     """The spacing begins at its end, and nothing is left of it once the batch is applied."""
     gathering = EventBatchTimer()
     gathering.proposed(0.0)
@@ -61,7 +61,7 @@ def test_batching_delay_is_capped_when_the_leaders_disk_stalls():
     assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
-def test_small_batch_waits_while_the_in_flight_limit_is_reached():
+def test_small_event_batch_waits_while_too_many_raft_proposals_are_in_flight():
     gathering = EventBatchTimer()
     gathering.proposed(0.0)
     assert (
@@ -109,7 +109,7 @@ def test_receiver_pauses_between_batches_unless_the_batch_interval_is_zero():
     assert rest_after(EventBatchTimer(0), TRANSACTION) is None
 
 
-def test_no_batch_pause_for_waiting_commits_large_transactions_or_a_backlog():
+def test_batching_delay_is_skipped_for_waiting_commits_large_transactions_and_backlog():
     gathering = EventBatchTimer(0.01)
     assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
     assert rest_after(gathering, TRANSACTION, is_midway=True) is None

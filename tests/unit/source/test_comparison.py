@@ -109,7 +109,7 @@ def test_failover_candidate_without_log_bin_is_rated_unfit() -> None:
     assert (found.verdict, "log_bin" in found.reason) == ("unfit", True)
 
 
-def test_mariadb_domain_is_missing_only_if_its_last_transaction_is_missing() -> None:
+def test_candidate_lacks_a_mariadb_domain_only_if_it_lacks_the_domains_last_gtid() -> None:
     """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
     assert (

@@ -138,7 +138,7 @@ EXAMPLES = {
 }
 
 
-def test_filtered_client_using_the_sources_uuid_does_not_stop_the_receiver() -> None:
+def test_filtered_client_with_the_sources_server_uuid_does_not_stop_the_receiver() -> None:
     assert asked(server(A), choice=FILTERED).allows_replication
 
 
@@ -179,7 +179,7 @@ def test_relay_switches_source_only_to_a_promoted_server(
     assert asked(told, health=health).allows_replication == is_taken
 
 
-def test_old_source_is_reused_only_if_it_has_the_newer_sources_transactions() -> None:
+def test_relay_returns_to_an_old_source_only_if_it_has_the_new_sources_transactions() -> None:
     later = f"{A}:1-5,{B}:1"
     assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
     assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
@@ -194,7 +194,7 @@ def test_old_source_is_reused_only_if_it_has_the_newer_sources_transactions() ->
     ).allows_replication
 
 
-def test_relay_switches_between_replicas_only_if_it_follows_a_replica_without_semi_sync() -> None:
+def test_relay_falls_back_to_another_replica_as_source_only_if_semi_sync_is_off() -> None:
     reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
     assert asked(reader, choice=on_purpose, health="lost").code == "peer"
     assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
@@ -205,7 +205,7 @@ def test_relay_switches_between_replicas_only_if_it_follows_a_replica_without_se
     assert not asked(reader, choice=on_purpose, health="lost", is_attached=True).allows_replication
 
 
-def test_accept_unproven_expires_once_the_server_has_sent_a_new_transaction() -> None:
+def test_accept_unproven_override_expires_once_the_source_sends_a_new_transaction() -> None:
     trusted = {"choice": {"unproven_at": 5}, "proof": None}
     assert asked(server(A), **trusted).allows_replication
     assert asked(server(A, f"{A}:1-6"), has=f"{A}:1-6", **trusted).code == "uncompared"
@@ -243,7 +243,7 @@ def from_mariadb(told: SourceInfo, *runs: tuple[int, int, int]) -> SourceDecisio
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize(("has", "may_replicate"), [("0-1-5", True), ("0-1-5,0-3-7", False)])
-def test_diverged_mariadb_server_gets_a_give_up_hint_instead_of_a_replicate_hint(
+def test_hint_for_a_diverged_mariadb_server_is_to_discard_transactions_not_to_replicate(
     has: str, *, may_replicate: bool, read_only: bool
 ) -> None:
     told = mariadb(2, has, replication="none", read_only=read_only)
@@ -252,7 +252,7 @@ def test_diverged_mariadb_server_gets_a_give_up_hint_instead_of_a_replicate_hint
     assert hint.endswith("give-up 0-1-6..9")
 
 
-def test_discarded_mariadb_gtids_do_not_hide_purged_gtids_that_need_accept_gap() -> None:
+def test_discarding_mariadb_gtids_does_not_hide_a_gap_of_purged_gtids() -> None:
     told = mariadb(3, "0-1-13,0-3-30", purged="0-3-14")
     relay = {"source": "mariadb-server-1", "config": {"flavor": "mariadb"}}
     decision = asked(told, **relay, has="0-1-40", had="0-1-13", **NAMED)
@@ -261,7 +261,7 @@ def test_discarded_mariadb_gtids_do_not_hide_purged_gtids_that_need_accept_gap()
 
 @pytest.mark.parametrize("read_only", [False, True])
 @pytest.mark.parametrize(("purged", "is_served"), [(f"{A}:1-2", True), (f"{A}:1-3", False)])
-def test_attach_hint_is_given_only_if_the_relay_has_the_candidates_missing_gtids(
+def test_hint_to_replicate_from_the_relay_appears_only_if_it_has_the_missing_gtids(
     purged: str, *, is_served: bool, read_only: bool
 ) -> None:
     told = server(B, f"{A}:1-2", read_only=read_only, replication="none")
@@ -272,7 +272,7 @@ def test_attach_hint_is_given_only_if_the_relay_has_the_candidates_missing_gtids
 
 @pytest.mark.parametrize("state", ["0-1-5,0-2-19", "0-2-19"])
 @pytest.mark.parametrize("replication", ["none", "running"])
-def test_mariadb_candidate_missing_a_replica_local_write_is_refused_despite_later_gtids(
+def test_mariadb_candidate_lacking_a_transaction_is_refused_even_if_it_has_later_gtids(
     state: str, replication: Any
 ) -> None:
     before = (1, 1, 5) if "0-1-5" in state else (2, 1, 5)
@@ -290,7 +290,7 @@ def test_mariadb_candidate_missing_a_replica_local_write_is_refused_despite_late
     ("applied", "state", "code"),
     [(5, "", "failover"), (5, "0-2-7", "failover"), (8, "0-2-9", "gap"), (4, "", "lagging")],
 )
-def test_transactions_that_mariadb_replicated_but_did_not_log_count_as_purged(
+def test_transactions_that_mariadb_applied_without_logging_count_as_purged(
     applied: int, state: str, code: str
 ) -> None:
     told = mariadb(2, state, applied=MariadbGtidPosition.parse(f"0-1-{applied}"))
@@ -509,7 +509,7 @@ EVENTS = (
 
 @settings(max_examples=300)
 @given(st.booleans(), st.lists(st.tuples(st.sampled_from(EVENTS), st.integers(0, 2)), max_size=12))
-def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
+def test_relay_reports_healthy_only_if_its_history_matches_the_primarys(
     sees_status: bool, events: list[tuple[str, int]]
 ) -> None:
     """`settle` checks that whatever is pulled from has the relay's history, in the same order."""
@@ -527,7 +527,7 @@ def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
     assert not is_green or estate.history == estate.primary.history
 
 
-def test_former_source_promoted_before_catching_up_is_refused_with_a_hint() -> None:
+def test_failback_to_a_former_source_that_has_not_caught_up_is_refused_with_a_hint() -> None:
     """Its successor is its replica now, and has one more transaction, which the relay has too."""
     again = server(A, f"{A}:1-6,{B}:1-2")
     has = f"{A}:1-6,{B}:1-3"
@@ -538,7 +538,7 @@ def test_former_source_promoted_before_catching_up_is_refused_with_a_hint() -> N
     assert "Switch semi-sync off there" in decision.hint
 
 
-def test_new_primarys_commit_waiting_for_semi_sync_is_not_counted_as_missing() -> None:
+def test_commit_awaiting_semi_sync_on_the_new_primary_is_not_counted_as_missing() -> None:
     """The relay has it through the old source, which is a replica now and acknowledges nothing."""
     waiting = server(B, f"{A}:1-5", gtid_owned=GtidSet.parse(f"{B}:1"), has_semi_sync=True)
 
@@ -559,7 +559,7 @@ def test_source_reached_at_a_new_address_keeps_its_primary_or_replica_role(
     assert not wants_replica_as_source(replace(known, choice=moved))
 
 
-def test_receiver_keeps_a_working_source_address_if_the_same_server_has_a_second_address() -> None:
+def test_receiver_keeps_its_working_address_when_the_source_has_a_second_address() -> None:
     """A read-only one is doubtful under both, and a change would call its promotion off."""
     twin = server(A, address="b:1", read_only=True)
     assert asked(twin, health="doubtful").code == "peer"

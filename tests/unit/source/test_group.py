@@ -51,7 +51,7 @@ def test_server_with_inactive_group_replication_plugin_is_not_a_group_member() -
     assert parse_replication_group(rows("OFFLINE"), A, read_only=False, name="g") == OUTSIDE
 
 
-def test_discovered_group_members_are_stored_per_configured_source() -> None:
+def test_discovered_group_replication_members_are_stored_per_source() -> None:
     """Not for another one that an operator stores later. Its own source is asked again and again:
     one that was stopped, or may not tell, does not make the relay forget the others."""
     stored = CONFIG.addresses[0]
@@ -72,7 +72,7 @@ def test_discovered_group_members_are_stored_per_configured_source() -> None:
     assert known_group_members(CONFIG, now) == ["db1:3306", "db2:3306"]
 
 
-def test_relay_abandons_a_server_that_left_its_replication_group_if_others_remain() -> None:
+def test_relay_leaves_a_source_that_quit_its_replication_group_for_another_member() -> None:
     for group in (STOPPED, OUTSIDE):
         assert reason_to_leave_member(group, ["db1:3306", "db2:3306"])
         # The last member may be used alone; another one is not the last.

@@ -172,7 +172,7 @@ async def test_receiver_follows_primary_elections_if_configured_with_the_primary
         await until_at(pull, first)
 
 
-async def test_receiver_stays_on_a_configured_secondary_until_it_becomes_primary() -> None:
+async def test_receiver_stays_on_a_group_replication_secondary_until_it_becomes_primary() -> None:
     """Also if it is only stored as the first candidate, without a failover."""
     async with pulling_from_a_group() as (pull, first, other):
         pull.node.configure(pull.config(other.address))

@@ -59,7 +59,7 @@ def test_preferred_group_replication_members_are_online_and_have_the_configured_
         ("primary a:1", ReplicationGroup(members=()), "a:1", None),
     ],
 )
-def test_group_role_to_follow_defaults_to_the_role_of_the_first_configured_address(
+def test_preferred_group_replication_role_defaults_to_that_of_the_first_address(
     known: str, group: ReplicationGroup | None, address: str, stored: str | None
 ) -> None:
     variables = {GROUP_ROLE_VARIABLE_NAME: known} if known else {}

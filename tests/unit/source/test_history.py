@@ -41,7 +41,7 @@ KNOWN = ReceiverSession(source_uuid=SOURCE, epoch=1)
         (f"{SOURCE}:1-12:x:1-2", "", f"{SOURCE}:10-12:x:1-2"),
     ],
 )
-def test_only_missing_gtids_that_the_source_wrote_itself_count_as_lost(
+def test_missing_gtids_count_as_lost_only_if_the_source_itself_wrote_them(
     executed: str, owned: str, lost: str
 ) -> None:
     """Only that is lost; what others wrote may yet come."""
@@ -51,7 +51,7 @@ def test_only_missing_gtids_that_the_source_wrote_itself_count_as_lost(
     )
 
 
-def test_an_empty_gtid_set_after_a_reset_is_not_yet_treated_as_a_loss() -> None:
+def test_empty_gtid_set_after_reset_master_is_not_yet_treated_as_data_loss() -> None:
     """Between RESET BINARY LOGS AND GTIDS and SET GLOBAL gtid_purged."""
     assert not server_gtid_sets(source_info(gtid_executed=GtidSet())).find_irrecoverable_gtids(
         gtids(f"{SOURCE}:1-12"), KNOWN
@@ -81,7 +81,9 @@ def test_gtids_missing_on_a_rebuilt_former_source_do_not_count_as_lost() -> None
         ("7-1-3", ""),  # the domain was deleted at the source
     ],
 )
-def test_mariadb_writers_are_identified_by_server_id(executed: str, lost: str) -> None:
+def test_missing_mariadb_gtids_count_as_lost_if_they_have_the_sources_server_id(
+    executed: str, lost: str
+) -> None:
     """A domain that is gone altogether lost nothing."""
     now = mariadb_info(server_id=1)
     known = ReceiverSession(source_uuid="mariadb-server-1")
@@ -113,7 +115,7 @@ def test_gtids_skipped_by_a_prematurely_promoted_mariadb_server_count_as_lost(
     assert told is None or "in place of some that the relay has" in told.reason
 
 
-def test_a_servers_last_own_gtid_is_found_for_each_tag_and_domain() -> None:
+def test_last_gtid_written_by_a_server_is_found_for_each_tag_and_domain() -> None:
     """What others wrote behind it does not matter."""
     had = gtids(f"{SOURCE}:1-5:7-9:x:1-2,{OTHER}:1-50")
     assert server_gtid_sets(source_info()).list_last_own_gtids(had) == [(OWN, "", 9), (OWN, "x", 2)]
@@ -125,7 +127,7 @@ def test_a_servers_last_own_gtid_is_found_for_each_tag_and_domain() -> None:
     ]
 
 
-def test_lagging_galera_node_with_the_shared_server_id_has_no_lost_gtids() -> None:
+def test_lagging_galera_node_sharing_the_sources_server_id_has_no_lost_gtids() -> None:
     """So one that lags lost nothing, and what another wrote there cannot be told apart."""
     known = ReceiverSession(source_uuid="mariadb-server-1")
     had, now = gtids("0-1-95"), gtids("0-1-90")
@@ -137,7 +139,7 @@ def test_lagging_galera_node_with_the_shared_server_id_has_no_lost_gtids() -> No
     ).find_irrecoverable_gtids(had, known)
 
 
-def test_sampled_transaction_exposes_the_gtid_of_the_server_that_wrote_it() -> None:
+def test_transaction_sampled_for_the_divergence_check_reports_its_gtid() -> None:
     """Of MySQL and of MariaDB."""
     assert sample().gtid == (OWN, "", 3)
     assert str(sample()) == f"{SOURCE}:3"
@@ -182,14 +184,14 @@ def test_original_commit_timestamp_is_parsed_with_or_without_an_immediate_timest
         ),  # only its content can tell
     ],
 )
-def test_one_sampled_transaction_shows_whether_the_history_has_diverged(
+def test_divergence_is_detected_by_comparing_one_sampled_transaction(
     stored: TransactionSample, found: TransactionSample, is_origin: bool, other: bool
 ) -> None:
     """The server it came from has it byte for byte, others have the time of the commit."""
     assert is_different_transaction(stored, found, is_origin=is_origin) is other
 
 
-def test_history_check_requests_only_transactions_still_in_the_sources_binlogs() -> None:
+def test_divergence_check_samples_only_transactions_still_in_the_sources_binlogs() -> None:
     """Not what it purged or lacks, but what it is committing."""
     now = source_info(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
     assert [
@@ -199,7 +201,7 @@ def test_history_check_requests_only_transactions_still_in_the_sources_binlogs()
     ] == [*range(3, 11)]
 
 
-def test_sample_dump_request_omits_exactly_one_gtid_from_its_set() -> None:
+def test_divergence_check_requests_one_transaction_by_omitting_its_gtid_from_the_set() -> None:
     """By a set that lacks only it; the dump ends with the log."""
     told, command, body = dump_request_for(
         sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
@@ -209,7 +211,7 @@ def test_sample_dump_request_omits_exactly_one_gtid_from_its_set() -> None:
     assert body.endswith(gtids(f"{SOURCE}:1-2:4-9").encode())
 
 
-def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> None:
+def test_mariadb_divergence_check_requests_a_transaction_by_the_preceding_gtid() -> None:
     """The last GTID of the domain before it, whoever wrote it, and the end of the others."""
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
     stored = TransactionSample(event=events[-1][:-4])
@@ -236,7 +238,7 @@ def test_a_mariadb_sample_is_requested_with_the_preceding_gtid_position() -> Non
         (f"{SOURCE}:1-7,{OTHER}:1", ""),
     ],
 )
-def test_divergence_gap_contains_only_source_gtids_that_the_relay_never_served(
+def test_gap_after_source_divergence_contains_only_gtids_the_relay_never_served(
     executed: str, gap: str
 ) -> None:
     """Which is there only once the source has passed all that the relay gave out."""
@@ -254,7 +256,7 @@ def test_divergence_gap_contains_only_source_gtids_that_the_relay_never_served(
         ("0-1-90", "0-2-91..120,5-1-7"),
     ],
 )
-def test_mariadb_divergence_gap_contains_only_gtids_past_each_domains_end(
+def test_gap_after_mariadb_divergence_contains_only_gtids_newer_than_the_relays(
     executed: str, gap: str
 ) -> None:
     """Its replicas say how far they are, and not what they have."""
@@ -272,7 +274,7 @@ def test_history_divergence_error_names_the_lost_gtids_and_each_remedy() -> None
         assert way in text
 
 
-def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number() -> None:
+def test_mariadb_relay_position_is_the_last_gtid_in_log_order_not_the_highest() -> None:
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
     had, position = GtidSet.parse("0-1-5,0-2-4..9"), MariadbGtidPosition.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))
@@ -298,7 +300,7 @@ def test_a_mariadb_relays_position_is_its_last_gtid_and_not_its_highest_number()
 
 
 @pytest.mark.parametrize("kind", DivergenceKind)
-def test_divergence_record_from_an_older_release_yields_the_same_remedies(
+def test_divergence_recorded_by_an_older_release_gives_the_same_suggested_fixes(
     kind: DivergenceKind,
 ) -> None:
     record = differing(source_info(), kind, gtids(f"{OTHER}:4"))
@@ -313,7 +315,7 @@ def test_divergence_record_from_an_older_release_yields_the_same_remedies(
     )
 
 
-def test_divergence_record_serializes_identically_on_members_without_the_kind_field() -> None:
+def test_divergence_record_serializes_identically_on_the_previous_release() -> None:
     """Otherwise the members of a cluster that is being upgraded would have different digests."""
     file = descriptor_pb2.FileDescriptorProto(name="released.proto", syntax="proto3")
     message = file.message_type.add()

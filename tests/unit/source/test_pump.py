@@ -306,7 +306,9 @@ async def test_no_semi_sync_ack_is_sent_after_the_session_is_cancelled(autojump_
         assert session.heard() == b""
 
 
-async def test_full_disk_reserve_ends_the_receiver_session_without_storing_events(autojump_clock):
+async def test_receiver_disconnects_without_storing_events_when_the_disk_quota_is_full(
+    autojump_clock,
+):
     async with caught_up() as session:
         session.is_full = True
         await session.send(session.transaction())

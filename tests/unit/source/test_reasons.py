@@ -43,7 +43,7 @@ def test_failover_explanation_gives_the_guards_reason_for_excluding_a_better_can
     assert passed_over == "a:1 is not chosen: it has just failed"
 
 
-def test_unexplained_candidate_choice_refers_to_the_guards_output() -> None:
+def test_failover_explanation_refers_to_the_guards_output_if_no_reason_is_known() -> None:
     assert explain_candidate_choice("b:1", [BEST, OTHER], {}) == [
         "b:1 is chosen for reasons that only the guard's output shows",
         "a:1 is not chosen: it is fit too, and has caught up",

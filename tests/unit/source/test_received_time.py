@@ -32,7 +32,7 @@ def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:
 
 
 @pytest.mark.parametrize(("step", "slower", "is_over"), [(600, 0, True), (0, 0.5, False)])
-def test_caught_up_tracker_distinguishes_a_clock_step_from_growing_lag(
+def test_receiver_distinguishes_a_clock_jump_from_growing_replication_lag(
     step: int, slower: float, is_over: bool
 ) -> None:
     catching_up = CaughtUpTracker(0)

@@ -123,7 +123,7 @@ async def test_receiver_stores_the_sources_events_and_updates_status_and_metrics
 
 
 @pytest.mark.parametrize(("version", "is_told"), [(1, False), (2, True)])
-async def test_a_session_record_uses_only_fields_that_every_member_supports(
+async def test_receiver_session_entry_uses_only_fields_that_all_members_support(
     version: int, is_told: bool
 ) -> None:
     """A cluster that is upgraded member by member goes on to pull; the rest is told afterwards."""
@@ -292,7 +292,7 @@ async def test_receiver_stop_survives_a_leader_change_until_it_is_started_again(
         assert pull.node.sessions() == 2
 
 
-async def test_source_heartbeat_updates_received_until_in_the_receiver_status():
+async def test_source_heartbeat_advances_the_receivers_caught_up_timestamp():
     """With a heartbeat; that is not known before, nor of a receiver that was stopped."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -322,7 +322,7 @@ async def test_every_receiver_log_line_includes_the_source_address():
     ]
 
 
-async def test_a_new_leader_resumes_by_itself():
+async def test_receiver_stops_on_leadership_loss_and_resumes_on_reelection():
     """Without leadership it is stopped; with it it pulls as the log says."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
@@ -335,7 +335,7 @@ async def test_a_new_leader_resumes_by_itself():
         assert pull.node.sessions() == 2 and pull.node.state.source.term == 2
 
 
-async def test_receiver_reconnects_when_another_session_entry_supersedes_its_own():
+async def test_receiver_reconnects_when_a_newer_receiver_session_is_committed():
     """When the log refuses a batch the session ends, and a new one takes over."""
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-3")
@@ -410,7 +410,7 @@ async def test_metric_shows_the_bytes_received_of_an_unfinished_transaction():
         assert gauge() == 0
 
 
-async def test_source_reusing_a_binlog_name_for_a_different_file_starts_a_new_epoch():
+async def test_source_reusing_a_binlog_name_for_a_different_file_starts_a_new_binlog_epoch():
     """The source was set up anew with the same uuid: a new epoch, asked for by GTID set."""
     file, other = one_file(), BinlogFile("bin.000001", created=1_800_000_000)
     executed = GtidSet.parse(f"{A_TEXT}:1-2")
@@ -455,7 +455,7 @@ async def test_source_reusing_a_purged_binlog_name_starts_a_new_epoch() -> None:
         assert names == ["bin.000002", "e2-bin.000001"]
 
 
-async def test_receiver_requests_by_gtid_set_after_error_1236_for_the_binlog_name():
+async def test_receiver_falls_back_to_a_gtid_dump_after_error_1236_for_a_binlog_name():
     """Error 1236 for the file name: the next session asks by GTID set, in the same epoch."""
     file, follow = one_file(), BinlogFile("bin.000009")
     follow.begin(GtidSet.parse(f"{A_TEXT}:1-2")).transaction(A, 3, DDL)
@@ -501,7 +501,7 @@ async def test_receiver_skips_a_truncated_transaction_left_by_a_mariadb_source_c
     assert [request.kind for request in source.requests] == ["gtid", "gtid"]
 
 
-async def test_the_receiver_is_not_shown_as_running_between_two_sessions() -> None:
+async def test_receiver_is_not_shown_as_running_while_it_reconnects() -> None:
     """Although the next one begins at once, the source may take long to answer it."""
     crashed, _, half = crashed_file()
     follow = MariaDBFile("mdb-bin.000002").begin(GtidSet.parse("0-1-2")).insert(3)
@@ -619,7 +619,7 @@ async def test_receiver_pauses_while_the_disk_quota_is_full_and_resumes_when_spa
         await pull.until(lambda: pull.node.state.visible.position == file.position)
 
 
-async def test_briefly_full_disk_reserve_pauses_reading_without_ending_the_session(monkeypatch):
+async def test_briefly_full_disk_quota_pauses_the_receiver_without_disconnecting(monkeypatch):
     """A purge makes room: until then it only stops reading."""
     monkeypatch.setitem(globals(), "SHORT", replace(SHORT, disk_full_wait_seconds=10))
     looks = []
@@ -671,7 +671,7 @@ async def test_an_invalid_source_uuid_does_not_end_the_receiver() -> None:
         await pull.until_status("connecting", "does not answer as a MySQL server does")
 
 
-async def test_sets_that_do_not_fit_are_an_error_that_names_them():
+async def test_receiver_error_names_the_gtids_that_the_source_purged_or_lacks():
     """Checked before the session: the log gets no session that could not go on."""
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with pulling(source) as pull:
@@ -763,7 +763,7 @@ async def test_the_header_of_a_partly_received_file_is_requested_by_position(had
     assert pull.node.files()[first.name].startswith(head)
 
 
-async def test_operator_chosen_replica_stays_the_source_across_several_dump_sessions():
+async def test_replica_chosen_by_the_operator_stays_the_source_across_reconnects():
     """An operator has chosen a replica of the relay, whose dump begins inside a file."""
     first = some_of_everything(gtids=GtidSet.parse("0-1-5"), first=6, gathered=True)
     begins = next(e.start for e in first.events if e.gtid and e.gtid[2] == 6)
@@ -784,7 +784,7 @@ async def test_operator_chosen_replica_stays_the_source_across_several_dump_sess
     assert len(source.requests) == 3
 
 
-async def test_a_source_of_the_other_flavor_is_an_error_that_names_both():
+async def test_mysql_and_mariadb_flavor_mismatch_gives_an_error_naming_both_flavors():
     """Whatever of configuration and source is MariaDB's."""
     properties = MemorySource(
         flavor="mariadb", version="10.11.19-MariaDB-log", executed="", purged=""
@@ -906,7 +906,7 @@ async def test_every_mariadb_read_only_value_is_interpreted_correctly(
         assert (await pull.receiver.query_server_info(config, PASSWORD)).read_only == is_read_only
 
 
-async def test_source_check_timeout_is_an_error_only_for_a_source_not_yet_configured(
+async def test_source_check_timeout_is_fatal_only_when_configuring_a_new_source(
     monkeypatch,
 ):
     """One that has not answered when the time for a check is up looks like one that hangs."""
@@ -1003,7 +1003,7 @@ async def test_a_source_without_gtids_is_pulled_by_position(old: bool):
         )
 
 
-async def test_without_gtids_start_from_now_begins_at_the_sources_current_file():
+async def test_starting_from_now_without_gtids_begins_at_the_sources_current_binlog():
     """It is asked for by name, from its beginning."""
     file = anonymous_file("binlog.000003")
     source = source_of(anonymous_file("binlog.000002"), file)
@@ -1040,7 +1040,7 @@ def _hides_its_status(monkeypatch):
 
 
 @pytest.mark.usefixtures("_hides_its_status")
-async def test_a_candidate_that_replicates_from_this_relay_is_no_source_yet():
+async def test_candidate_replicating_from_the_relay_is_not_used_as_source_until_promoted():
     """It has all that the relay has and would never get more; once promoted it is taken. An
     operator who puts it first knows better."""
     file, attached = one_file(), {SOURCE_UUID.upper()}
@@ -1056,7 +1056,7 @@ async def test_a_candidate_that_replicates_from_this_relay_is_no_source_yet():
 
 
 @pytest.mark.usefixtures("_hides_its_status")
-async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_from():
+async def test_receiver_does_not_pull_from_a_source_that_became_the_relays_replica():
     """Though it is the first candidate: it has all that the relay has, and nothing else ever. Only
     who has just chosen it knows better."""
     file, attached = one_file(), set()
@@ -1140,7 +1140,7 @@ async def test_a_paused_receiver_pulls_nothing_until_released():
         await pull.until_status("running")
 
 
-async def test_receiver_rechecks_the_source_if_an_in_flight_batch_commits_during_reconnect():
+async def test_receiver_rechecks_the_source_if_a_pending_batch_commits_during_reconnect():
     """A batch of the session before is committed only after the next source was looked at, which
     lacks it: to go on there would part the replicas from it. No dump is asked for."""
     file = one_file()
@@ -1164,7 +1164,7 @@ async def test_receiver_rechecks_the_source_if_an_in_flight_batch_commits_during
         await pull.until_status("running")
 
 
-async def test_a_gap_that_is_accepted_under_a_session_begins_an_epoch():
+async def test_gap_accepted_during_receiver_startup_starts_a_new_epoch_and_a_gtid_dump():
     """The session was planned before, and comes behind it in the log: nothing is asked for in the
     file that ends at the gap."""
     file = one_file()

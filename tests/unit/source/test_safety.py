@@ -26,7 +26,7 @@ def choice(record, settings=FOR_GOOD, **more):
     return SourceChoice(is_safe=record.is_safe, unsafe=record.unsafe, semi_sync=settings, **more)
 
 
-def test_commits_become_safe_only_once_the_relay_has_all_earlier_commits():
+def test_commits_are_reported_safe_only_once_the_relay_has_caught_up_with_the_source():
     for before, holds, broken, has_caught_up in itertools.product(
         RECORDS,
         (True, False, None),
@@ -52,7 +52,7 @@ def test_without_semi_sync_commits_are_unsafe_and_lag_counts_as_data_loss():
     assert lost == [0, 0, 0, 0, 1, 1, 1, 1, 1, 0, 0]
 
 
-def test_commits_stay_safe_after_a_source_error_only_if_semi_sync_never_times_out():
+def test_commits_are_safe_after_a_source_error_only_if_semi_sync_cannot_time_out():
     stopped = SourceConfig(semi_sync=True)
     for record, settings in itertools.product(RECORDS, SETTINGS):
         now, holds = choice(record, settings), record == SAFE and settings == FOR_GOOD
@@ -69,7 +69,7 @@ def test_commits_stay_safe_after_a_source_error_only_if_semi_sync_never_times_ou
     ("settings", "seconds", "is_lost"),
     [(TEN_SECONDS, 9, False), (TEN_SECONDS, 11, True), (NOT_ALONE, 1, False), (NOT_ALONE, 9, True)],
 )
-def test_data_loss_is_assumed_once_the_source_is_disconnected_past_its_semi_sync_timeout(
+def test_disconnection_longer_than_the_semi_sync_timeout_is_reported_as_data_loss(
     settings, seconds, is_lost
 ):
     started = SourceConfig(started=True, semi_sync=True)
@@ -77,7 +77,7 @@ def test_data_loss_is_assumed_once_the_source_is_disconnected_past_its_semi_sync
     assert bool(loss) == is_lost
 
 
-def test_automatic_failover_requires_that_an_isolated_source_cannot_confirm_commits():
+def test_automatic_failover_requires_that_an_isolated_source_cannot_commit_alone():
     for record, settings, started, asks in itertools.product(
         RECORDS, SETTINGS, (True, False), (True, False)
     ):

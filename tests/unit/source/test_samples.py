@@ -96,7 +96,9 @@ def put_back(source: ScriptedSource) -> None:
 
 
 @pytest.mark.parametrize("ends", [[KILLED] * 3, [None]], ids=["error", "eof"])
-async def test_a_rolled_back_source_is_detected_after_an_interrupted_comparison(ends) -> None:
+async def test_source_restored_from_backup_is_detected_after_an_interrupted_history_check(
+    ends,
+) -> None:
     """Once one more transaction is stored, that one would be compared, and is the same."""
     file, left = file_of(ALL), list(ends)
 
@@ -117,7 +119,7 @@ async def test_a_rolled_back_source_is_detected_after_an_interrupted_comparison(
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_source_refusing_the_history_comparison_requires_accept_unproven() -> None:
+async def test_source_that_refuses_the_divergence_check_needs_the_accept_unproven_option() -> None:
     def instead() -> bool:
         raise DumpRefusedError(1236, "HY000", PURGED)
 

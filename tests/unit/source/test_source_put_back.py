@@ -62,7 +62,7 @@ async def test_gtids_that_the_source_reused_for_other_transactions_are_reported_
         )
 
 
-async def test_a_binary_log_that_is_reset_under_a_dump_is_noticed(
+async def test_receiver_detects_reset_master_during_a_dump(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The source goes on with the old file, and says only that there is nothing more."""
@@ -75,7 +75,7 @@ async def test_a_binary_log_that_is_reset_under_a_dump_is_noticed(
         await pull.until_status("error", f"relay received from it: {SOURCE_UUID}:1-5 (")
 
 
-async def test_source_divergence_is_kept_only_in_leader_memory_while_a_member_is_too_old() -> None:
+async def test_source_divergence_is_not_written_to_raft_while_a_member_is_too_old() -> None:
     """The log cannot have it: that member would stop."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -105,7 +105,7 @@ async def test_a_restored_source_that_reused_old_gtids_is_detected() -> None:
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_source_gtid_reuse_is_detected_even_if_the_last_transaction_still_matches() -> None:
+async def test_gtid_reuse_by_the_source_is_detected_even_if_its_last_transaction_matches() -> None:
     """In a ring the last stored transaction is the same there, and the source's own are others."""
     file = file_of(ALL).transaction(UUID(OTHER).bytes, 1, DDL)
     source = source_with(file, f"1-5,{OTHER}:1")
@@ -120,7 +120,7 @@ async def test_source_gtid_reuse_is_detected_even_if_the_last_transaction_still_
         assert pull.node.state.differing.against(SOURCE_UUID)
 
 
-async def test_the_suggested_remedies_name_the_channel() -> None:
+async def test_suggested_fixes_for_a_restored_source_include_the_channel_name() -> None:
     """Without its name the commands would be about the default channel's source."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
@@ -153,7 +153,7 @@ async def test_receiver_resumes_once_an_intermediate_replica_refetches_its_lost_
         assert pull.node.state.epoch == 2 and not pull.node.state.differing
 
 
-async def test_restarted_binary_log_numbering_is_not_treated_as_a_loss() -> None:
+async def test_restarted_binlog_file_numbering_is_not_treated_as_data_loss() -> None:
     """RESET BINARY LOGS AND GTIDS, and then gtid_purged set to what there was."""
     file = file_of(ALL)
     source = source_with(file, "1-5")

@@ -14,7 +14,7 @@ from tests.support.source.scripted_source import A_TEXT, SHORT, one_file, pullin
 
 
 @pytest.mark.parametrize("voters", [1, 3, 5])
-def test_spare_source_connections_leave_enough_of_the_user_limit_for_the_leader(voters):
+def test_spare_source_connections_leave_room_under_max_user_connections_for_the_leader(voters):
     assert (
         count_allowed_spare_connections(0, voters)
         == count_allowed_spare_connections(100, voters)
@@ -26,7 +26,7 @@ def test_spare_source_connections_leave_enough_of_the_user_limit_for_the_leader(
         )
 
 
-async def test_receiver_dumps_over_pre_opened_connections_while_new_logins_fail():
+async def test_receiver_reconnects_over_spare_connections_when_new_logins_fail():
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, semi_sync=True) as pull, trio.open_nursery() as nursery:

@@ -84,7 +84,7 @@ def test_no_stall_is_reported_while_commits_proceed(acknowledges):
         ), name
 
 
-def test_source_committing_without_its_semi_sync_replicas_is_reported():
+def test_source_that_commits_without_waiting_for_semi_sync_is_reported():
     found = {name for name, pulses in CALM.items() if missing_replicas_problem("a:1", pulses)}
     assert found == {"timed out", "does not wait alone"}
     assert "semi-sync on" in missing_replicas_problem("a:1", CALM["timed out"]).action

@@ -237,7 +237,7 @@ def test_invalid_and_unsupported_statements_are_refused(sql: str, code: int) -> 
     assert outcome(sql) == code
 
 
-def test_every_privilege_maps_to_a_relay_right() -> None:
+def test_every_mysql_privilege_maps_to_a_relay_permission() -> None:
     """What the grammar takes and what is mapped are the same names."""
     assert set(RIGHTS_OF_PRIVILEGE) == PRIVILEGES
 
@@ -253,13 +253,15 @@ words = st.sampled_from([*KNOWN.split(), *sorted(CHANGE_SOURCE_OPTION_NAMES)[:8]
 
 
 @given(st.lists(words, max_size=16))
-def test_any_words_are_a_statement_or_an_error(found: list[str]) -> None:
+def test_parsing_random_admin_keywords_raises_only_mysql_error(found: list[str]) -> None:
     """Nothing but MySQLError comes out of the parser, in whatever order the words come."""
     assert outcome(" ".join(found)) in {0, 1064, 1065, 1210, 1225, 1235, 1470, 1524}
 
 
 @given(st.lists(words, max_size=16), st.sampled_from(["", "admin"]))
-def test_any_words_are_answered_or_refused(found: list[str], rights: str) -> None:
+def test_executing_random_admin_statements_raises_only_mysql_error(
+    found: list[str], rights: str
+) -> None:
     """Nor out of what is answered, whoever asks."""
     on = session(MemorySource(), rights)
     with contextlib.suppress(MySQLError):
@@ -270,7 +272,7 @@ def test_any_words_are_answered_or_refused(found: list[str], rights: str) -> Non
 
 
 @given(st.text(max_size=40))
-def test_a_password_is_read_as_it_was_written(password: str) -> None:
+def test_quoted_password_in_create_user_is_parsed_unchanged(password: str) -> None:
     """Whatever is in it."""
     quoted = password.replace("'", "''").replace("\\", "\\\\")
     parsed = parse_sql_statement(f"CREATE USER a IDENTIFIED BY '{quoted}'")

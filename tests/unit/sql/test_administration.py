@@ -294,9 +294,7 @@ async def test_administrators_see_all_users_and_other_users_see_only_themselves(
     ]
 
 
-async def test_replication_client_allows_show_binary_logs_and_process_shows_all_connections() -> (
-    None
-):
+async def test_replication_client_and_process_privileges_allow_their_show_statements() -> None:
     """REPLICATION CLIENT shows the log and the receiver, PROCESS everybody's connections."""
     connections = MemoryConnections(open=[process(1, "repl"), process(2, "other")])
     monitor, watcher = session(rights=RIGHT_MONITOR), session(rights=RIGHT_PROCESS)
@@ -333,14 +331,14 @@ def test_replaying_show_grants_output_gives_the_same_rights() -> None:
         "PROCESS, REPLICATION CLIENT, SELECT",
     ],
 )
-def test_privileges_that_tools_usually_request_do_not_make_an_administrator(manual: str) -> None:
+def test_privileges_commonly_granted_to_tools_do_not_confer_admin_rights(manual: str) -> None:
     """The grants in the manuals of CDC clients and exporters are taken, and give no more."""
     rights = rights_from_privileges(manual.split(", "))
     assert ADMIN not in rights
     assert (REPLICATION in rights) == ("SLAVE" in manual)
 
 
-def test_grant_all_covers_every_relay_right() -> None:
+def test_grant_all_gives_every_relay_permission() -> None:
     """And ALL is all of them."""
     every = frozenset().union(*RIGHTS_OF_PRIVILEGE.values())
     assert (

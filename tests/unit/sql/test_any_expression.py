@@ -73,7 +73,9 @@ aggregates = st.tuples(
     ),
 )
 @settings(max_examples=300, deadline=None)
-def test_any_expression_has_an_answer(items: list[str], rest: str) -> None:
+def test_any_select_expression_returns_a_result_or_a_mysql_error(
+    items: list[str], rest: str
+) -> None:
     """Anything but a MySQLError would end the connection."""
 
     async def ask() -> None:

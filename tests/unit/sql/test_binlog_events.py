@@ -45,7 +45,7 @@ def two_files() -> tuple[BinlogFile, BinlogFile]:
 
 
 @given(st.lists(st.integers(0, 50), max_size=6))
-def test_all_events_of_a_file_in_order(cuts: list[int]) -> None:
+def test_show_binlog_events_lists_all_events_of_one_file_in_order(cuts: list[int]) -> None:
     """Names, places and sizes are the file's, however it was cut; the next file is not shown."""
 
     async def check() -> None:
@@ -164,7 +164,9 @@ async def test_show_binlog_events_distinguishes_unknown_file_bad_position_and_en
 
 
 @given(st.lists(st.integers(0, 50), max_size=6), st.integers(0, 400))
-def test_a_position_near_the_begin_is_moved_on(cuts: list[int], position: int) -> None:
+def test_show_binlog_events_rounds_a_position_in_the_header_up_to_the_next_event(
+    cuts: list[int], position: int
+) -> None:
     """From anywhere up to the end of the first event behind what every file begins with, the next
     event is the first one shown; behind that a position must be an event's, as MySQL has it."""
 

@@ -42,7 +42,7 @@ def dumps(server: BinlogServer) -> int:
     return len(server.dumper.requests)
 
 
-async def test_channel_bound_user_is_routed_to_its_channel_from_the_default_port() -> None:
+async def test_channel_restricted_user_on_the_default_port_is_routed_to_its_channel() -> None:
     """All that it asks is answered there; who is bound to nothing stays where it came."""
     async with two_channels() as (default, other), await replica(default, "repl") as free:
         async with await replica(default, "bound", "") as bound:
@@ -58,7 +58,7 @@ async def test_channel_bound_user_is_routed_to_its_channel_from_the_default_port
         assert len(default.connections) == 1
 
 
-async def test_a_bound_user_can_use_its_own_channels_port_but_no_other_channels_port() -> None:
+async def test_channel_restricted_user_cannot_log_in_on_another_channels_port() -> None:
     """At its own port as anybody; where its channel is not served it is refused with 1045."""
     async with two_channels() as (default, other):
         async with await replica(other, "bound") as client:

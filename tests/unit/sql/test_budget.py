@@ -144,7 +144,7 @@ class Text(str):
         return super().lower()
 
 
-def test_in_comparison_case_folds_its_left_operand_only_once() -> None:
+def test_sql_in_operator_case_folds_its_left_operand_only_once() -> None:
     """It may be as long as the others are many."""
     text = Text("Long")
     text.folded = 0
@@ -154,7 +154,7 @@ def test_in_comparison_case_folds_its_left_operand_only_once() -> None:
     assert apply_sql_operator("in", ["7 dwarfs", "a", 7]) == 1
 
 
-async def test_gtid_sets_with_100000_intervals_fit_the_budget() -> None:
+async def test_gtid_sets_with_100000_intervals_stay_within_the_statement_cpu_limit() -> None:
     """Two sets of 100,000 intervals in one statement, as far as it may be long."""
     found = await ask(
         f"SELECT GTID_SUBTRACT('{MANY}', '{UUID}:1-1000004'), GTID_SUBSET('', '{MANY}')"
@@ -176,7 +176,7 @@ groups = st.tuples(st.sampled_from("12"), st.lists(fields, min_size=1, max_size=
 
 @settings(deadline=None)
 @given(st.lists(groups, max_size=6).map(",".join))
-def test_a_set_in_pieces_is_the_same_set(text: str) -> None:
+def test_gtid_set_parsed_in_chunks_equals_the_set_parsed_whole(text: str) -> None:
     """Wherever it is cut, with and without tags, in order or not."""
 
     async def compared() -> None:
@@ -212,7 +212,7 @@ async def test_a_long_gtid_set_with_an_error_is_rejected(wrong: str) -> None:
     assert caught.value.code in {1772, 3170}
 
 
-async def test_statement_work_budget_sums_the_steps_of_all_operations() -> None:
+async def test_statement_cpu_limit_counts_the_work_of_all_operations() -> None:
     """Whoever draws from it, the sum counts."""
     budget = StatementBudget()
     budget.charge_steps(STEPS_PER_YIELD - 1, "one")

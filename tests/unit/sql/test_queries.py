@@ -117,7 +117,7 @@ async def test_every_setup_statement_of_a_mysql_5_6_replica_is_answered() -> Non
     assert not on.user_variables.uses_mariadb_dump_flags
 
 
-async def test_a_mariadb_replica_of_a_mysql_source_is_told_there_are_no_mariadb_gtids() -> None:
+async def test_mariadb_replica_of_a_mysql_source_gets_no_mariadb_gtids() -> None:
     """It is told that there are no MariaDB GTIDs and falls back to file and position."""
     on = session()
 
@@ -698,7 +698,7 @@ async def test_orchestrator_query_sees_log_replica_updates_as_off(name: str) -> 
     assert await ask(f"SHOW VARIABLES LIKE '{name}'", on) == [[name, "ON"]]
 
 
-async def test_replication_manager_is_told_that_a_relay_writes_no_binary_log() -> None:
+async def test_replication_manager_tool_sees_binary_logging_as_off_on_the_relay() -> None:
     on = session()
     rest = (
         "UPPER(Variable_name) AS variable_name, UPPER(Variable_Value) AS value "

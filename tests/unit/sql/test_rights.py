@@ -65,7 +65,7 @@ def test_privilege_test_examples_cover_every_statement_type() -> None:
 
 
 @pytest.mark.parametrize("right", RIGHTS)
-async def test_each_statement_requires_its_right(right: str) -> None:
+async def test_each_sql_statement_requires_its_privilege(right: str) -> None:
     """Everybody else gets error 1227, or 1142 for a table; what else may be wrong with an example
     does not matter."""
     allowed = []

@@ -82,7 +82,7 @@ def test_statements_are_routed_to_the_relay_or_the_source_as_expected(route: Rou
     assert [sql for sql in ROUTES[route] if choose_statement_route(sql).route is not route] == []
 
 
-def test_only_recognized_statements_can_be_answered_locally_while_the_source_is_down() -> None:
+def test_only_known_statements_are_answered_locally_while_the_source_is_down() -> None:
     assert (
         tuple(
             sql

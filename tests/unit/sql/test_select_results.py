@@ -145,7 +145,7 @@ async def test_invalid_and_unsupported_selects_fail_with_the_expected_error_code
     assert await error(sql) == code
 
 
-async def test_a_removed_variable_exists_only_if_the_sources_version_has_it() -> None:
+async def test_deprecated_variable_exists_only_if_the_sources_version_has_it() -> None:
     """They are there as long as the source's version has them."""
     sql = "SELECT @@global.master_info_repository = 'TABLE'"
 

@@ -43,7 +43,7 @@ def has_quorum(told: list[ReplicaFailoverNode]) -> bool:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
-def test_quorum_in_the_member_list_reflects_the_queried_nodes_own_view(count: int) -> None:
+def test_member_list_shows_quorum_as_seen_by_the_queried_node(count: int) -> None:
     """However many of the nodes that serve replicas are reached: others may vote as well."""
     told = nodes(count)
     assert has_quorum(told)
@@ -70,7 +70,7 @@ def test_replicas_are_steered_away_from_the_leader_and_from_leaving_nodes() -> N
     assert roles == {"10.0.0.1": "PRIMARY", "10.0.0.2": "SECONDARY", "10.0.0.3": "PRIMARY"}
 
 
-async def test_replication_group_members_lists_relay_nodes_only_to_replica_servers() -> None:
+async def test_replication_group_members_table_lists_relay_nodes_only_for_replicas() -> None:
     """And whoever asks follows the nodes."""
     source = MemorySource(nodes=nodes(3))
     question = "SELECT COUNT(*) FROM performance_schema.replication_group_members"

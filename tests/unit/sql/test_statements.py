@@ -96,7 +96,7 @@ def test_string_number_null_and_boolean_literals_are_parsed(sql: str, value: obj
 
 
 @given(st.text(max_size=30))
-def test_every_string_can_be_quoted(text: str) -> None:
+def test_any_quoted_string_literal_is_parsed_unchanged(text: str) -> None:
     """A quoted text is read back as it was, whatever is in it."""
     quoted = text.replace("\\", "\\\\").replace("'", "''")
 
@@ -130,7 +130,7 @@ def test_set_parses_user_session_and_global_assignments() -> None:
     ) == SetStatement(assignments=())
 
 
-def test_set_statement_for_prefix_is_parsed_and_ignored():
+def test_mariadb_set_statement_prefix_is_parsed_and_ignored():
     """MariaDB's connectors send them with a query that has a timeout or a limit."""
     plain = parse_sql_statement("SELECT 1")
     assert (
@@ -314,7 +314,7 @@ def test_a_syntax_error_quotes_the_remaining_text_and_its_line() -> None:
 
 
 @given(st.text(max_size=60))
-def test_any_text_is_a_statement_or_an_error(sql: str) -> None:
+def test_parsing_random_text_raises_only_mysql_error(sql: str) -> None:
     """Nothing but MySQLError comes out of the parser."""
     assert outcome(sql) in {0, 1064, 1065, 1235}
 
@@ -363,7 +363,7 @@ words = st.sampled_from(
 
 
 @given(st.lists(words, max_size=14))
-def test_any_words_are_a_statement_or_an_error(found: list[str]) -> None:
+def test_parsing_random_sql_keywords_raises_only_mysql_error(found: list[str]) -> None:
     """Nor out of words that it knows, in any order."""
     assert outcome(" ".join(found)) in {0, 1064, 1065, 1235}
 
@@ -394,7 +394,7 @@ def naive_like(pattern: str, text: str) -> bool:
 
 
 @given(st.text("ab%_", max_size=8), st.text("ab_", max_size=8))
-def test_like_agrees_with_its_definition(pattern: str, text: str) -> None:
+def test_like_matching_agrees_with_a_reference_implementation(pattern: str, text: str) -> None:
     """The fast match and the plain one agree."""
     assert naive_like(pattern, text) == matches_like(pattern, text)
 

@@ -39,7 +39,7 @@ async def test_mysql_user_lists_accounts_without_password_hashes() -> None:
     assert await error("SELECT * FROM mysql.db", on) == 1235
 
 
-async def test_a_bound_account_sees_only_its_channels_users() -> None:
+async def test_channel_restricted_account_sees_only_users_of_its_channel() -> None:
     """The others do not exist for them."""
     on = replace(session(source(), ADMIN), restricted_to_channel_id=1)
     assert await ask("SELECT user, host FROM mysql.user", on) == [["a", "%"]]

@@ -57,7 +57,7 @@ def test_backup_records_are_limited_in_number_and_size(monkeypatch: pytest.Monke
     assert applied.apply(note("two", "a:1-3")).is_accepted
 
 
-def test_state_saved_at_each_binlog_start_includes_the_backups_recorded_by_then() -> None:
+def test_state_saved_at_the_start_of_a_binlog_includes_the_backups_recorded_so_far() -> None:
     """A new member begins with them and applies what came after."""
     applied = Applied()
     state, cutter = applied.state, applied.session()
@@ -84,7 +84,7 @@ def test_state_saved_at_each_binlog_start_includes_the_backups_recorded_by_then(
         assert told(whole) == known[first]
 
 
-def test_state_record_needs_version_5_only_while_backups_are_recorded() -> None:
+def test_state_format_version_5_is_required_only_while_backups_are_recorded() -> None:
     applied = Applied()
     before = applied.state.to_record().version
     applied.apply(note("one", "a:1"))
@@ -93,7 +93,7 @@ def test_state_record_needs_version_5_only_while_backups_are_recorded() -> None:
     assert applied.state.to_record().version == before
 
 
-def test_a_backup_contains_the_gtids_covered_by_its_set_or_mariadb_position() -> None:
+def test_backup_contains_the_gtids_in_its_gtid_set_or_up_to_its_mariadb_position() -> None:
     """MariaDB's names the last transaction of each domain, from whichever server."""
     backup = backups.Backup(gtids("a:1-5"), 1)
     assert backup.contains(gtids("a:2-5"))

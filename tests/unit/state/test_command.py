@@ -30,7 +30,9 @@ from kingbus.state.command import (
 
 
 @given(packets=st.binary(max_size=200), sequence=st.integers(0, 2**64 - 1))
-def test_commands_round_trip(packets: bytes, sequence: int) -> None:
+def test_raft_command_and_its_packets_round_trip_through_encoding(
+    packets: bytes, sequence: int
+) -> None:
     """Command and packets survive the round trip, and split finds the packets without parsing."""
     data = encode(Command(event_batch=EventBatch(sequence=sequence)), packets)
 
@@ -80,7 +82,7 @@ def test_decoding_a_newer_command_version_raises_an_error_naming_the_version() -
 
 
 @given(st.binary(max_size=64))
-def test_garbage_never_raises_anything_else(data: bytes) -> None:
+def test_decoding_random_bytes_raises_only_malformed_or_unknown_version_errors(data: bytes) -> None:
     """Whatever the bytes are, the answer is a command or one of the two errors."""
     try:
         command, _ = decode(data)
@@ -121,7 +123,7 @@ NEWEST = [
     [(each, 1) for each in OLD] + [(each, 2) for each in NEW] + [(each, 4) for each in NEWEST],
     ids=str,
 )
-def test_encoded_raft_command_carries_the_minimum_format_version_needed_to_read_it(
+def test_encoded_raft_command_carries_the_minimum_version_needed_to_read_it(
     command: Command, version: int
 ) -> None:
     """A member of the previous version reads everything that is not new, and refuses the rest."""
@@ -130,12 +132,12 @@ def test_encoded_raft_command_carries_the_minimum_format_version_needed_to_read_
     assert (version > 1) == (version_needed(command) > 1)
 
 
-def test_source_config_with_a_group_role_to_follow_requires_command_version_10() -> None:
+def test_group_replication_role_in_the_source_config_requires_command_version_10() -> None:
     """As the leader they would ignore it."""
     assert version_needed(Command(source_config=SourceConfig(follow="primary"))) == 10
 
 
-def test_receiver_session_is_downgraded_for_older_members_only_in_mysql_gtid_mode() -> None:
+def test_receiver_session_uses_the_old_command_format_only_in_mysql_gtid_mode() -> None:
     """Settings that are only shown are left out. A session by position or of MariaDB cannot be
     reduced.
     """

@@ -17,7 +17,7 @@ def differs(uuid: str = A, **more: object) -> Command:
     return Command(history_differs=told)
 
 
-def test_sessions_from_a_diverged_source_are_ignored_until_the_divergence_is_resolved() -> None:
+def test_events_from_a_diverged_source_are_ignored_until_the_divergence_is_resolved() -> None:
     """The session ends, and the next one of that source is ignored, but not of another source."""
     applied = held_whole()
     assert applied.apply(differs()).is_accepted
@@ -34,7 +34,7 @@ def test_sessions_from_a_diverged_source_are_ignored_until_the_divergence_is_res
     applied.session(epoch=3)
 
 
-def test_resolving_a_source_divergence_starts_a_new_epoch_instead_of_reusing_binlogs() -> None:
+def test_resolving_a_source_divergence_does_not_append_to_existing_binlogs() -> None:
     """The source has the transactions again, but probably at other positions."""
     applied = held_whole()
     applied.apply(differs())
@@ -74,7 +74,7 @@ def test_an_invalid_divergence_report_is_ignored(wrong: Command, words: str) -> 
     assert not applied.state.differing
 
 
-def test_accepting_the_gap_clears_the_divergence_and_requires_a_new_epoch() -> None:
+def test_accepting_a_gap_clears_the_source_divergence_and_requires_a_new_binlog_epoch() -> None:
     """One command does both, so nothing is pulled before replicas with the old rows are cut off."""
     applied = held_whole()
     applied.apply(differs())

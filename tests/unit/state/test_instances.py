@@ -66,7 +66,7 @@ def test_failover_updates_the_source_and_former_source_roles():
 
 
 @pytest.mark.parametrize("found", [{"held": "it may have confirmed them"}, {"is_wiped": True}])
-def test_older_guards_are_not_told_to_rewind_a_server_that_is_left_to_the_operator(found):
+def test_old_source_needing_manual_repair_is_omitted_from_the_automatic_rejoin_list(found):
     choice = old_choice()
     edit(choice, entries(choice)["c:1"], {"started": 1})
     assert list_sources_to_rejoin(choice) == ["c:1"]
@@ -74,7 +74,7 @@ def test_older_guards_are_not_told_to_rewind_a_server_that_is_left_to_the_operat
     assert list_sources_to_rejoin(choice) == []
 
 
-def test_filtered_server_stays_suspect_until_it_is_reseeded():
+def test_server_with_replication_filters_is_marked_as_missing_data_until_reseeded():
     choice = old_choice()
     for _ in range(2):
         remove(choice, "b:1")
@@ -93,7 +93,9 @@ def test_filtered_server_stays_suspect_until_it_is_reseeded():
         ("c:1", {"identity": "stranger"}),
     ],
 )
-def test_instance_edits_cannot_change_the_sources_role_or_adopt_an_unknown_server(address, changes):
+def test_editing_an_instance_cannot_change_the_source_role_or_add_an_unknown_server(
+    address, changes
+):
     choice = old_choice()
     with pytest.raises(InvalidInstanceChangeError):
         edit(choice, entries(choice)[address], changes)

@@ -51,7 +51,7 @@ def test_promotion_state_transitions_only_move_forward():
         ("done", "b:1", "done"),
     ],
 )
-def test_promotion_is_marked_switched_only_when_the_source_changes_to_its_candidate(
+def test_promotion_is_marked_as_switched_only_when_its_candidate_becomes_the_source(
     before, to, after, is_cut_off
 ):
     """Nothing is known of the commits of any other server, and no guard may rewind the old one."""
@@ -86,7 +86,7 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
     ],
     ids=str,
 )
-def test_older_members_refuse_only_promotion_records_they_cannot_fully_read(fields):
+def test_older_members_reject_a_promotion_record_only_if_it_uses_newer_fields(fields):
     """As an entry and in a snapshot, also after a change of the source."""
     state, version = state_with(**fields), 13 if fields else MIN_VERSION_FOR_SOURCE_RECORD
     assert decode(encode(Command(source_choice=state.choice)))[0].version == version

@@ -92,7 +92,7 @@ def time_of(event: Event) -> int:
     return int.from_bytes(event.data[:4], "little")
 
 
-def test_large_batch_row_records_the_byte_range_eligible_for_sendfile(
+def test_index_row_of_a_large_batch_records_the_byte_range_for_sendfile(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Only if the packets are numbered in order and all of them are to be sent."""
@@ -120,7 +120,7 @@ def test_large_batch_row_records_the_byte_range_eligible_for_sendfile(
     assert not row.last_time
 
 
-def test_index_row_is_deleted_if_its_batch_holds_only_an_abandoned_transaction() -> None:
+def test_index_row_is_deleted_if_its_batch_has_only_an_abandoned_transaction() -> None:
     """Nothing is truncated if no packet of the first batch was visible."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:2])
@@ -143,7 +143,7 @@ def test_interrupted_transaction_is_stored_once_when_a_new_session_resends_it() 
     assert applied.state.executed == gtids("a:1-3")
 
 
-def test_only_the_valid_session_and_the_next_sequence_count() -> None:
+def test_event_batch_with_stale_session_or_wrong_sequence_is_ignored() -> None:
     """Batches of an earlier session, repeated and skipped ones are ignored with a reason."""
     applied, file, packets, old = opened()
     stale, raw = old.cut(file, packets[:4])
@@ -191,7 +191,7 @@ def test_stopping_the_source_discards_the_unfinished_transaction() -> None:
     assert applied.visible(1) == file.bytes(end=packets[3].event.end)
 
 
-def test_receiver_session_with_an_older_epoch_is_refused() -> None:
+def test_receiver_session_for_an_earlier_source_epoch_is_refused() -> None:
     """A session with a lower epoch, or of another source in the same epoch, is refused."""
     applied, _, _, _ = opened()
     assert "epoch" in applied.apply(session_command(epoch=0)).reason
@@ -222,7 +222,7 @@ def test_malformed_start_gtid_set_rejects_the_command_without_raising() -> None:
     assert "GTID set" in Applied().apply(command).reason
 
 
-def test_binlog_name_reused_in_a_later_epoch_gets_an_epoch_prefix() -> None:
+def test_binlog_name_reused_after_a_source_change_gets_a_prefix() -> None:
     """Served names are unique among all files ever held, whatever the sources call them."""
     applied, file, _, _ = opened()
     for epoch in (2, 3):
@@ -266,7 +266,7 @@ def test_next_binlog_name_in_a_rotate_event_does_not_change_after_a_failover() -
     assert applied.state.get_next_served_file_name(second, "binlog.000001") == "e2-binlog.000001"
 
 
-def test_skipped_binlog_range_stays_a_gap_even_if_the_next_transaction_is_abandoned() -> None:
+def test_skipped_binlog_range_stays_a_gap_if_the_next_transaction_is_aborted() -> None:
     """The source skips it for good, so the visible position moves to the end of the gap."""
     applied, file, packets, cutter = opened()
     skipped_to = packets[4].event.start
@@ -280,7 +280,7 @@ def test_skipped_binlog_range_stays_a_gap_even_if_the_next_transaction_is_abando
     assert len(applied.state.files[0].gaps) == 1
 
 
-def test_skip_command_advances_the_position_only_if_contiguous_with_the_binlog() -> None:
+def test_skip_command_advances_the_binlog_position_only_from_the_current_end() -> None:
     applied, file, packets, cutter = opened()
     state, start, end = applied.state, packets[0].event.start, packets[4].event.start
 
@@ -308,7 +308,7 @@ def test_skip_command_advances_the_position_only_if_contiguous_with_the_binlog()
     assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(start, end)]
 
 
-def test_binlog_file_row_is_closed_when_the_next_file_begins() -> None:
+def test_binlog_is_marked_closed_when_the_next_binlog_begins() -> None:
     """The closed row has the visible end, the next file everything that was executed before. The
     open file has no row: it is in the checkpoints."""
     applied, file, packets, cutter = opened()
@@ -459,7 +459,7 @@ def test_replaying_the_raft_log_from_the_start_of_any_binlog_gives_the_same_stat
 
 
 @pytest.mark.parametrize("first", range(1, 13))
-def test_packed_gtid_sets_give_the_same_state_as_unpacked_sets(
+def test_compressed_and_plain_gtid_sets_give_the_same_relay_state(
     first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Rows, hash, the start of a dump, a restart, a purge and a cut give the same results."""
@@ -495,7 +495,7 @@ def test_packed_gtid_sets_give_the_same_state_as_unpacked_sets(
     assert applied.state.digest() == bare.state.digest()
 
 
-def test_a_file_row_read_before_a_purge_still_yields_its_previous_gtids(
+def test_binlog_metadata_read_before_a_purge_still_returns_its_previous_gtids(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The row may have been taken a while ago, and its file may be the first one by now."""
@@ -532,7 +532,7 @@ def test_large_gtid_sets_of_closed_files_use_little_memory() -> None:
         assert len(packed[0]) * 4 < len(stored.previous_gtids)
 
 
-def test_binlog_start_record_omits_gtid_sets_and_name_lists() -> None:
+def test_state_saved_at_a_binlogs_start_omits_gtid_sets_and_file_name_lists() -> None:
     """It is stored for every file, so it contains neither sets nor lists that grow with the log."""
     _, _, starts = history()
     for ordinal, start in starts.items():
@@ -585,7 +585,7 @@ def test_an_accepted_gap_ends_the_session_and_counts_as_executed() -> None:
     assert len(state.files) == 1
 
 
-def test_the_file_behind_a_gap_is_the_first_one() -> None:
+def test_first_binlog_after_an_accepted_gap_purges_all_earlier_binlogs() -> None:
     """Everything before it counts as purged, including the gap, and the rows are deleted."""
     applied, file = behind_a_gap()
     state = applied.state
@@ -599,7 +599,7 @@ def test_the_file_behind_a_gap_is_the_first_one() -> None:
     assert again.digest() == state.digest()
 
 
-def test_a_gap_survives_a_restart_before_the_file() -> None:
+def test_accepted_gap_survives_a_restart_before_the_next_binlog_arrives() -> None:
     """The gap is in the record, so a node that starts from it drops the same files."""
     applied = held_whole()
     applied.apply(gap("b:1-4"))
@@ -608,7 +608,7 @@ def test_a_gap_survives_a_restart_before_the_file() -> None:
     assert again.digest() == applied.state.digest()
 
 
-def test_accepted_gtid_gap_requires_a_new_epoch_so_the_old_binlog_is_not_continued() -> None:
+def test_old_binlog_cannot_be_continued_after_a_gtid_gap_is_accepted() -> None:
     """A session that was planned before the gap was known is ignored: its stream would cross the
     gap.
     """
@@ -622,7 +622,7 @@ def test_accepted_gtid_gap_requires_a_new_epoch_so_the_old_binlog_is_not_continu
     assert applied.state.accepted_gap == gtids("b:1-4"), "until a file begins"
 
 
-def test_accept_gap_is_ignored_for_stored_gtids_malformed_sets_or_an_empty_relay() -> None:
+def test_accepting_a_gap_is_ignored_for_stored_or_malformed_gtids_or_an_empty_relay() -> None:
     """Transactions that are held, any gap in an empty relay, and a malformed set."""
     applied = held_whole()
     assert "missing" in applied.apply(gap("a:2")).reason
@@ -631,7 +631,7 @@ def test_accept_gap_is_ignored_for_stored_gtids_malformed_sets_or_an_empty_relay
     assert "empty" in Applied().apply(gap("a:2")).reason
 
 
-def test_second_different_cluster_key_command_is_refused() -> None:
+def test_cluster_key_cannot_be_overwritten_by_a_second_set_key_command() -> None:
     """What was sealed with it must stay readable. The same key again is no error."""
     applied = Applied()
 
@@ -641,7 +641,7 @@ def test_second_different_cluster_key_command_is_refused() -> None:
     assert applied.state.cluster_key == ClusterKey(key_id="one")
 
 
-def test_first_server_certificate_committed_with_the_next_serial_number_wins() -> None:
+def test_first_of_two_concurrently_generated_server_certificates_is_kept() -> None:
     """If two members each make one, the first in the log counts on every node, and is stored."""
     applied = Applied()
 
@@ -688,7 +688,7 @@ def test_state_record_with_a_newer_format_version_raises_unknown_state_version_e
         RelayState.from_record(StateRecord(version=STATE_VERSION + 1))
 
 
-def test_state_version_is_at_least_the_command_version() -> None:
+def test_state_format_version_is_never_lower_than_the_command_format_version() -> None:
     """A record takes its version from what commands put into it."""
     assert STATE_VERSION >= COMMAND_VERSION
 
@@ -732,7 +732,7 @@ def test_state_record_carries_the_minimum_format_version_needed_to_read_it(
 
 
 @pytest.mark.parametrize("mark", [False, True], ids=["cut", "mark"])
-def test_state_with_a_partly_purged_binlog_has_a_version_older_programs_refuse(mark: bool) -> None:
+def test_partly_purged_binlog_raises_the_state_format_version(mark: bool) -> None:
     """It would take a cut file for a whole one, so every record with a cut has a version that it
     refuses.
     """
@@ -756,7 +756,7 @@ def test_state_with_a_partly_purged_binlog_has_a_version_older_programs_refuse(m
     assert applied.state.to_record().version == 1
 
 
-def test_resume_by_position_starts_at_the_last_stored_transaction_to_recheck_it() -> None:
+def test_resuming_by_position_rereads_the_last_stored_transaction_to_verify_it() -> None:
     """The dump begins with the last stored transaction, which is read again and compared."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets[:6])
@@ -774,7 +774,7 @@ def test_resume_by_position_starts_at_the_last_stored_transaction_to_recheck_it(
     assert applied.state.executed == gtids("a:1"), "the stream owns a copy"
 
 
-def test_an_empty_relay_or_a_new_epoch_resumes_by_gtid() -> None:
+def test_empty_relay_or_changed_source_resumes_by_gtid() -> None:
     """There is no file of this epoch in which to continue."""
     applied, file, packets, cutter = opened()
     assert applied.state.resume_point().dump_position == file.events[1].end
@@ -902,7 +902,7 @@ def test_a_transaction_is_stored_only_once() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 6)), min_size=1, max_size=6))
-def test_a_batch_holds_each_transaction_once(numbers: list[tuple[str, int]]) -> None:
+def test_event_batch_with_a_duplicate_gtid_is_rejected(numbers: list[tuple[str, int]]) -> None:
     """The order of sources and numbers does not matter, but no transaction may occur twice."""
     applied, file, _, cutter = opened(0)
     before = len(file.events)
@@ -987,7 +987,7 @@ def test_adjacent_skipped_binlog_ranges_merge_into_one_gap() -> None:
     assert (gap.start, gap.end) == (file.events[2].start, packets[8].event.start)
 
 
-def test_binlog_file_row_tracks_event_times_and_the_last_transaction() -> None:
+def test_binlog_metadata_tracks_event_times_and_the_last_transaction() -> None:
     """The first time stays. The last transaction is always one of the open file."""
     applied, file, packets, cutter = opened()
     applied.batch(cutter, file, packets)
@@ -1002,7 +1002,7 @@ def test_binlog_file_row_tracks_event_times_and_the_last_transaction() -> None:
     assert applied.state.last_transaction is None
 
 
-def test_command_without_a_kind_is_ignored() -> None:
+def test_raft_command_without_a_type_is_ignored() -> None:
     """A command without a kind is ignored, and its index counts as applied."""
     applied = Applied()
     assert not applied.apply(Command(version=1)).is_accepted
@@ -1193,7 +1193,7 @@ TestHistories = Histories.TestCase
 TestHistories.settings = settings(max_examples=120, stateful_step_count=40, deadline=None)
 
 
-def test_a_start_has_the_users_of_its_time_without_a_copy_of_all() -> None:
+def test_state_rebuilt_at_a_binlogs_start_has_the_users_that_existed_then() -> None:
     """However often users changed since, and also after a restart and a purge."""
 
     def user(name: str, right: str) -> User:
@@ -1265,7 +1265,7 @@ def test_binlog_lookup_by_name_does_not_scan_the_file_list() -> None:
     assert state.find_file_by_name("binlog.000009") is None
 
 
-def test_the_hash_is_made_of_each_file_once_all_members_know_that() -> None:
+def test_state_digest_uses_per_file_hashes_once_all_members_support_them() -> None:
     """Before that, the hash is the one of older members. It always differs between states."""
     applied = history()[0]
     state = applied.state
@@ -1325,7 +1325,7 @@ def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: i
 
 
 @pytest.mark.parametrize("keeps", [(True, False), (False, True)])
-def test_purging_gap_takes_precedence_over_a_file_keeping_gap_at_the_same_position(
+def test_old_binlogs_are_purged_if_any_of_two_accepted_gaps_requires_it(
     keeps: tuple[bool, ...],
 ) -> None:
     """It is for a source with another history, whose guard must hold."""

@@ -83,7 +83,7 @@ def worlds(draw):
 
 
 @given(worlds())
-def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
+def test_purge_meets_the_disk_quota_or_keeps_only_the_active_binlog(world):
     """What is kept always fits: its segments, the two extra ones, and the index."""
     disk, files, needs, policy = world
     made = decide_automatic_purge(
@@ -112,7 +112,7 @@ def test_the_reserve_is_kept_or_only_the_open_file_is_left(world):
 
 
 @given(worlds())
-def test_no_more_goes_than_the_reserve_asks_for(world):
+def test_purge_for_disk_space_removes_no_more_binlogs_than_necessary(world):
     """Without an age, purging one file less would not have been enough."""
     disk, files, needs, _ = world
     made = decide_automatic_purge(
@@ -130,7 +130,7 @@ def test_no_more_goes_than_the_reserve_asks_for(world):
 
 
 @given(worlds())
-def test_age_respects_files_min_and_replicas(world):
+def test_purge_by_age_keeps_the_minimum_file_count_and_binlogs_replicas_need(world):
     """Files purged by age alone are old, leave `files_min` files, and are needed by no recent
     replica.
     """
@@ -149,7 +149,7 @@ def test_age_respects_files_min_and_replicas(world):
 
 
 @given(worlds())
-def test_replicas_that_are_cut_off_are_named(world):
+def test_purge_decision_lists_the_replicas_that_need_a_purged_binlog(world):
     """The decision names exactly the replicas that need a purged file."""
     disk, files, needs, policy = world
     made = decide_automatic_purge(
@@ -160,7 +160,7 @@ def test_replicas_that_are_cut_off_are_named(world):
 
 
 @given(worlds(), st.integers(0, 300))
-def test_the_distance_to_the_cut_says_when_it_comes(world, more):
+def test_bytes_until_purge_predicts_when_a_binlog_is_purged(world, more):
     """The file stays while fewer bytes are added than predicted, and goes once more are added."""
     disk, files, _, _ = world
     index = files[0].first_index
@@ -203,7 +203,7 @@ def test_binlog_spanning_log_segments_is_purged_as_a_whole():
     assert (made.first, made.reason) == (files[2], "reserve")
 
 
-def test_disk_reserve_overrides_replica_needs_and_the_minimum_file_count():
+def test_disk_quota_overrides_replica_needs_and_the_minimum_file_count():
     """An attached replica that needs the oldest file is cut off, and named."""
     disk = usage(400, 400, 50, reserve=900)
     files = rows(1, 11, 21)
@@ -217,7 +217,7 @@ def test_disk_reserve_overrides_replica_needs_and_the_minimum_file_count():
     assert (made.first, made.replicas_losing_files) == (files[1], ("r1",))
 
 
-def test_open_binlog_is_kept_and_flagged_when_it_alone_exceeds_the_reserve():
+def test_active_binlog_is_kept_and_flagged_when_it_alone_exceeds_the_disk_quota():
     """The decision says so: the receiver has to stop, or to exceed the reserve."""
     disk = usage(400, 400, 400, 50, reserve=500)
     files = rows(1, 5)
@@ -310,7 +310,7 @@ def test_an_unknown_receive_time_is_estimated_from_other_files(times, found):
 
 
 @given(st.integers(2 << 20, 1 << 40), st.integers(1 << 20, 4 << 30))
-def test_segments_and_index_are_worth_keeping_apart(reserve, wanted):
+def test_disk_quota_always_fits_four_log_segments_and_the_index(reserve, wanted):
     """Any reserve that is not tiny has room for four segments and its index."""
     size = limit_segment_size(reserve, wanted)
     assert size <= wanted
@@ -319,7 +319,7 @@ def test_segments_and_index_are_worth_keeping_apart(reserve, wanted):
         assert 4 * size + compute_database_budget(reserve) <= reserve
 
 
-def test_index_disk_share_is_64_mib_plus_two_percent_of_the_reserve():
+def test_index_gets_64_mib_plus_two_percent_of_the_disk_quota():
     """The share is as designed, except for small reserves."""
     assert compute_database_budget(20 << 30) == (64 << 20) + int((20 << 30) * 0.02)
     assert compute_database_budget(48 << 20) == 12 << 20

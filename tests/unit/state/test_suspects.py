@@ -62,7 +62,7 @@ def verify(choice, identity="b", **fields):
         (LAX, LAX, "unproven", True),
     ],
 )
-def test_restart_marks_a_server_suspect_unless_it_provably_lost_nothing(
+def test_restarted_server_is_flagged_for_possible_data_loss_unless_proven_intact(
     choice, before, after, shutdown, is_marked
 ):
     note_sighting(choice, replace(REPLICA, lax_flushing=before))
@@ -71,7 +71,7 @@ def test_restart_marks_a_server_suspect_unless_it_provably_lost_nothing(
     assert find_server_record(choice, "b").started == 200
 
 
-def test_restarted_server_has_a_data_loss_warning_until_its_shutdown_is_known_clean(choice):
+def test_restarted_server_has_a_data_loss_warning_unless_it_shut_down_cleanly(choice):
     note_sighting(choice, replace(REPLICA, lax_flushing=LAX, binlog="bin.1"))
     restarted = replace(REPLICA, started=200, binlog="bin.2")
     note_sighting(choice, restarted)
@@ -82,14 +82,14 @@ def test_restarted_server_has_a_data_loss_warning_until_its_shutdown_is_known_cl
     assert not suspects.describe_data_loss_risk(choice, "b")
 
 
-def test_clean_restart_does_not_clear_the_data_loss_risk_of_an_earlier_unchecked_restart(choice):
+def test_clean_restart_does_not_clear_a_data_loss_warning_from_an_earlier_restart(choice):
     for started, shutdown in ((100, None), (200, None), (300, None), (300, "last-orderly")):
         seen = replace(REPLICA, lax_flushing=LAX, started=started, shutdown=shutdown)
         note_sighting(choice, seen)
     assert LAX in get_suspect_reason(choice, "b")
 
 
-def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice):
+def test_successful_data_comparison_clears_the_data_loss_warning_from_a_restart(choice):
     restarted = replace(REPLICA, lax_flushing=LAX, started=200)
     note_sighting(choice, replace(restarted, started=100))
     note_sighting(choice, restarted)
@@ -98,7 +98,7 @@ def test_data_comparison_clears_the_suspicion_from_an_unexamined_restart(choice)
     assert not suspects.describe_data_loss_risk(choice, "b")
 
 
-def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choice):
+def test_data_mismatch_updates_the_data_loss_reason_and_clears_the_verification_time(choice):
     verify(choice)
     suspects.mark_server_suspect(choice, "b", "it has crashed")
     verify(choice, difference="shop.orders differs")
@@ -106,13 +106,13 @@ def test_data_difference_replaces_the_suspect_reason_and_clears_verified_at(choi
     assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
 
 
-def test_data_mismatch_against_a_non_promotable_server_does_not_mark_a_replica_suspect(choice):
+def test_replica_is_not_flagged_for_differing_from_a_non_promotable_server(choice):
     edit(choice, list_instances(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
     assert not get_suspect_reason(choice, "b")
 
 
-def test_suspect_flag_persists_across_restart_address_change_and_failover_until_reseed(choice):
+def test_data_loss_flag_survives_restart_address_change_and_failover_until_reseed(choice):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     note_sighting(choice, replace(REPLICA, started=200))
     remove(choice, "b:1")
@@ -129,12 +129,12 @@ def test_suspect_flag_persists_across_restart_address_change_and_failover_until_
     assert not get_suspect_reason(choice, "b")
 
 
-def test_replication_filter_on_the_source_does_not_mark_the_source_suspect(choice):
+def test_replication_filter_on_the_source_does_not_flag_it_for_data_loss(choice):
     note_sighting(choice, replace(REPLICA, identity="a", address="a:1", omissions=FILTER))
     assert not get_suspect_reason(choice, "a")
 
 
-def test_re_adding_a_server_that_lost_its_data_does_not_clear_its_suspect_flag(choice):
+def test_removing_and_adding_a_server_does_not_clear_its_data_loss_flag(choice):
     edit(choice, list_instances(choice, None)[0], {"is_wiped": True})
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON, (
         "as version 0.4.0 has stored it"
@@ -144,7 +144,7 @@ def test_re_adding_a_server_that_lost_its_data_does_not_clear_its_suspect_flag(c
     assert get_suspect_reason(choice, "b") == suspects.WIPED_SERVER_REASON
 
 
-def test_failover_to_a_recovered_server_moves_the_suspect_flag_to_the_other_servers(choice):
+def test_failover_to_a_recovered_server_flags_the_other_servers_for_data_loss(choice):
     before = record_restored_server(choice, "b", MISTAKE)
     assert get_suspect_reason(before, "b") == suspects.SKIPPED_TRANSACTIONS_REASON
     after = build_record_for_new_source(
@@ -155,7 +155,7 @@ def test_failover_to_a_recovered_server_moves_the_suspect_flag_to_the_other_serv
     assert [bool(get_suspect_reason(after, each)) for each in "bc"] == [False, True]
 
 
-def test_successful_data_verification_clears_the_suspect_flag_and_records_the_time(choice):
+def test_successful_verification_clears_the_data_loss_flag_and_records_the_time(choice):
     choice.filtered.add(server_uuid="b", user="cdc")
     suspects.mark_server_suspect(choice, "b", "it has crashed")
     assert "no longer suspect" in verify(choice)
@@ -163,7 +163,7 @@ def test_successful_data_verification_clears_the_suspect_flag_and_records_the_ti
 
 
 @pytest.mark.parametrize("obstacle", ["some tables", "suspect reference", "marked", "filter"])
-def test_inconclusive_data_comparison_does_not_clear_the_suspect_mark(choice, obstacle):
+def test_inconclusive_verification_does_not_clear_the_data_loss_flag(choice, obstacle):
     note_sighting(choice, replace(REPLICA, omissions=FILTER))
     number = find_server_record(choice, "b").suspect_number
     if obstacle != "filter":
@@ -176,14 +176,14 @@ def test_inconclusive_data_comparison_does_not_clear_the_suspect_mark(choice, ob
     assert not find_server_record(choice, "b").verified_at
 
 
-def test_data_difference_marks_the_replica_suspect_rather_than_the_source(choice):
+def test_data_mismatch_flags_the_replica_and_not_the_source(choice):
     verify(choice, "a", against="b", difference="shop.orders differs")
     assert [get_suspect_reason(choice, each) for each in "ab"] == ["", "shop.orders differs"]
     verify(choice, "c", against="b", difference="shop.orders differs")
     assert not get_suspect_reason(choice, "c")
 
 
-def test_crashed_non_durable_source_stays_read_only_until_it_is_seen_in_use_again(choice):
+def test_crashed_source_with_unsafe_flush_settings_stays_read_only_until_used_again(choice):
     source = ServerObservation(identity="a", address="a:1", started=100, lax_flushing=LAX)
     note_sighting(choice, source)
     note_sighting(choice, replace(source, started=200, shutdown="crash"))
@@ -192,7 +192,7 @@ def test_crashed_non_durable_source_stays_read_only_until_it_is_seen_in_use_agai
     assert not stays_closed(choice)
 
 
-def test_full_suspect_table_raises_instead_of_evicting_a_suspect_server(choice):
+def test_full_list_of_servers_with_data_loss_raises_instead_of_evicting_one(choice):
     note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
     for number in range(suspects.SERVER_HISTORY_RECORDS_MAX):
         suspects.mark_server_suspect(choice, f"server-{number}", "it has crashed")

@@ -34,7 +34,7 @@ _NAMES = st.dictionaries(
 
 
 @given(_NAMES, _NAMES, st.booleans())
-def test_runs_answer_like_a_list_of_all_names(
+def test_range_encoded_binlog_names_behave_like_a_plain_list(
     epochs: dict[str, int], others: dict[str, int], is_sorted: bool
 ) -> None:
     listed = sorted(epochs.items()) if is_sorted else list(epochs.items())
@@ -153,7 +153,7 @@ def test_the_size_of_the_state_does_not_depend_on_the_number_of_files(
     )
 
 
-def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is_applied() -> None:
+def test_binlog_names_are_stored_as_a_plain_list_until_compaction_is_enabled() -> None:
     """Older members hash the list, so its form must change at the same index on all members."""
     relay = AgingRelay()
     relay.fail_over(0, range(1, 1151), only_names=True)
@@ -177,7 +177,7 @@ def test_binlog_names_are_stored_as_a_plain_list_until_the_compaction_command_is
     relay.check_other_members()
 
 
-def test_pack_names_command_applies_only_to_its_own_channel() -> None:
+def test_command_to_compact_binlog_names_affects_only_its_own_channel() -> None:
     command, state = Command(pack_names=PackNames(channel=2)), RelayState(channel=2)
     assert (get_command_channel(command), version_needed(command)) == (
         2,

@@ -27,7 +27,7 @@ COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
         ("FORCE", True),
     ],
 )
-def test_alter_table_clauses_are_classified_by_whether_they_may_alter_the_table(
+def test_alter_table_clauses_are_classified_by_their_possible_effect_on_the_table(
     clauses: str, alters: bool
 ) -> None:
     assert read_statement(f"ALTER TABLE shop.`t` {clauses}", "").may_alter(T) == alters
@@ -120,6 +120,6 @@ def test_the_tables_that_a_statement_reads_are_found(text: str, names: str) -> N
     assert select_tables_read_by_statement({"a", "b", "c"}, text) == set(names.split())
 
 
-def test_set_statement_sql_mode_is_parsed_under_every_possible_mode() -> None:
+def test_statement_with_a_sql_mode_override_is_parsed_under_every_possible_mode() -> None:
     text = r"SET STATEMENT sql_mode='' FOR ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
     assert read_statement(text, "shop").may_alter(T)

@@ -61,7 +61,7 @@ async def test_search_phrases_typed_by_the_user_match_the_logged_sql_text(
 
 
 @given(st.text("aB.`' /*!;-#\\(", min_size=1))
-def test_the_prefilter_asks_only_for_words_that_were_typed(typed: str) -> None:
+def test_search_prefilter_requires_only_words_from_the_search_phrase(typed: str) -> None:
     phrase = SearchPhrase(typed)
     assert all(word in typed.lower() for word in phrase.words)
     assert phrase.matches_statement(f"x{typed}x", "a")

@@ -98,7 +98,7 @@ bodies = st.one_of(
     ),
     kinds=st.lists(st.sampled_from(tuple(EntryType)), min_size=1, max_size=3),
 )
-def test_entries_round_trip_in_every_form(lives, kinds):
+def test_entries_round_trip_with_any_compression_and_encryption_setting(lives, kinds):
     """Type, term, data and checksum, of entries of all forms in one log, over any restarts."""
     logs, written = Logs(), []
     for term, (form, datas) in enumerate(lives, 1):
@@ -151,7 +151,7 @@ def test_compressed_or_encrypted_entries_are_not_sent_straight_from_the_file(log
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_encoding_overhead_is_counted_before_a_write(form):
+def test_disk_space_check_includes_compression_and_encryption_overhead(form):
     """However full the segment is: written, or refused and written once there is room."""
     written = refused = 0
     for filled in range(2400, 3900, 20):
@@ -187,7 +187,7 @@ def test_encoding_overhead_is_counted_before_a_write(form):
         if len({(form.compresses_or_encrypts, form.key_id) for form in pair}) == 2
     ],
 )
-def test_a_change_of_encoding_waits_for_space_for_a_new_segment(logs, before, after):
+def test_changing_compression_or_encryption_waits_for_space_for_a_new_segment(logs, before, after):
     """Though the entry would fit behind what is there; nothing is changed until then."""
     store = logs.open(at_rest=before, keys=Keyring([KEY]))
     append(store, entry(1, b"kept"))
@@ -224,7 +224,7 @@ def test_retried_write_after_enospc_is_counted_once_in_compression_statistics(lo
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_reopening_with_the_same_encoding_needs_no_new_segment(logs, form):
+def test_reopening_the_log_with_unchanged_encryption_settings_creates_no_new_segment(logs, form):
     """As a tool does, which cannot know what is configured."""
     store = logs.open(at_rest=form)
     append(store, entry(1, b"first"))
@@ -306,7 +306,7 @@ def test_the_nonces_of_a_segment_are_all_different(logs):
     assert len({body[4:16] for body in found}) == len(set(found)) > 90
 
 
-def test_a_change_of_encoding_starts_a_new_segment(logs):
+def test_changing_compression_or_encryption_starts_a_new_segment(logs):
     """Once, with the first write; the same form goes on where it was, whatever the level."""
     files = []
     for form in (
@@ -340,7 +340,7 @@ def test_by_default_segments_keep_the_format_that_older_programs_read(logs):
     assert store.get_encoding_status().transformed_segments == 0
 
 
-def test_an_encoded_segment_has_a_version_that_older_programs_refuse(logs):
+def test_compressed_or_encrypted_segment_has_a_version_that_older_releases_refuse(logs):
     """Its version is 2, which they refuse; as this one refuses 4."""
     store = logs.open(**OPENING, at_rest=COMPRESSES)
     append(store, entry(1, TEXT))
@@ -484,7 +484,7 @@ def test_without_the_key_verify_reports_what_it_could_not_decrypt(logs):
     assert (last.problem, last.entries, last.unopened) == (None, 2, 2)
 
 
-def test_a_compressed_frame_cannot_expand_beyond_its_recorded_size():
+def test_decompressed_record_cannot_exceed_its_recorded_size():
     """A frame that says that it is larger than the entry is refused before it is opened."""
     frame = zstandard.compress(bytes(10_000_000))
     stored = struct.pack("<II", 100, 0) + frame
@@ -493,7 +493,7 @@ def test_a_compressed_frame_cannot_expand_beyond_its_recorded_size():
 
 
 @given(stored=st.binary(max_size=100), flags=st.integers(0, 7))
-def test_no_bytes_open_by_chance(stored, flags):
+def test_decoding_random_bytes_as_an_encoded_record_raises_value_error(stored, flags):
     """Whatever lies there: ValueError, no other failure and no data."""
     cipher = Keyring([KEY]).cipher(KEY.key_id, bytes(16))
     if flags & (RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED):
@@ -502,7 +502,7 @@ def test_no_bytes_open_by_chance(stored, flags):
 
 
 @given(data=st.binary(min_size=1, max_size=2000), form=st.sampled_from(FORMS[1:]))
-def test_a_form_adds_a_few_bytes_at_most(data, form):
+def test_compression_and_encryption_add_bounded_overhead_per_entry(data, form):
     """What is told beforehand is what is stored, and never much more than the data."""
     packer = EntryEncoder(form, Keyring([KEY]), bytes)
     packed = packer.pack(data, None)
@@ -524,7 +524,7 @@ def test_each_segment_is_encrypted_with_its_own_derived_key():
     assert all(one[16:] != other[16:] for one, other in pairwise(stored))
 
 
-def test_encoded_segments_work_on_a_real_file_system(tmp_path: Path) -> None:
+def test_compressed_and_encrypted_segments_work_on_a_real_file_system(tmp_path: Path) -> None:
     """Compressed and sealed, over segments, purge, truncation and restarts."""
 
     def open_log(form):

@@ -35,7 +35,7 @@ def test_emergency_disk_space_file_is_allocated_only_if_it_fits_and_can_be_relea
     assert not ballast.try_reserve_space()
 
 
-def test_the_ballast_survives_a_restart():
+def test_emergency_disk_space_file_survives_a_restart():
     """On a full disk too; one of another size is made anew."""
     disk = SimulatedDisk(capacity=1300)
     assert DiskBallastFile(PATH, SIZE, files=disk).try_reserve_space()
@@ -46,7 +46,7 @@ def test_the_ballast_survives_a_restart():
     assert disk.file_bytes(PATH) == SIZE // 2
 
 
-def test_the_ballast_size_depends_on_the_segment_size():
+def test_emergency_disk_space_file_is_sized_by_the_segment_size():
     """Enough for the database to be opened, and not much of a small disk."""
     assert ballast_bytes(1 << 20) == 8 << 20
     assert ballast_bytes(256 << 20) == ballast_bytes(4 << 30) == 64 << 20
@@ -87,7 +87,7 @@ def test_database_write_on_a_full_disk_succeeds_after_emergency_space_is_release
     store.close()
 
 
-def test_a_full_disk_is_fatal_when_no_ballast_is_left(tmp_path, ballast, monkeypatch):
+def test_full_disk_is_fatal_once_the_emergency_space_is_used_up(tmp_path, ballast, monkeypatch):
     """There is nothing left to give up: the process must end, in RocksDB's words."""
 
     class Full(Database):
@@ -117,7 +117,7 @@ def test_a_database_that_cannot_be_opened_reports_the_cause(tmp_path, ballast):
 
 @pytest.mark.process
 @pytest.mark.parametrize("comes_back", [True, False])
-def test_a_write_waits_if_another_process_takes_the_freed_ballast_space(
+def test_write_waits_if_another_process_takes_the_released_emergency_space(
     tmp_path, monkeypatch, comes_back
 ):
     """The write waits for it. If that is in vain, all errors name the disk, and nothing is lost."""
@@ -155,7 +155,7 @@ def test_a_write_waits_if_another_process_takes_the_freed_ballast_space(
 
 
 @pytest.mark.process
-def test_rocksdb_survives_a_really_full_disk_by_using_the_ballast(tmp_path):
+def test_rocksdb_survives_a_full_disk_by_releasing_the_emergency_space(tmp_path):
     """The real thing: it goes on with the ballast, is opened again on the full disk, and has all.
 
     Reads in other threads see nothing of it.

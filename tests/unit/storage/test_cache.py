@@ -18,7 +18,9 @@ from tests.support.storage.logs import entry
     steps=st.lists(st.tuples(st.integers(0, 6), st.integers(1, 5), st.integers(0, 900))),
     asked=st.tuples(st.integers(1, 60), st.integers(0, 30), st.integers(0, 5000)),
 )
-def test_it_gives_the_newest_entries_or_nothing(bytes_max, steps, asked):
+def test_entry_cache_returns_the_latest_entries_and_stays_within_its_byte_limit(
+    bytes_max, steps, asked
+):
     """Always those last added for each index, never more bytes than allowed."""
     cache, model, last = EntryCache(bytes_max), {}, 0
     for back, count, size in steps:

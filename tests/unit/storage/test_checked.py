@@ -15,7 +15,9 @@ changes = st.lists(
 
 
 @given(changes)
-def test_it_is_the_set_of_what_was_added(steps: list[tuple[str, int, int]]) -> None:
+def test_verified_ranges_contain_exactly_the_added_indexes(
+    steps: list[tuple[str, int, int]],
+) -> None:
     """With ranges merged where they touch."""
     checked, expected = VerifiedEntryRanges(), set[int]()
     for what, index, count in steps:
@@ -32,7 +34,9 @@ def test_it_is_the_set_of_what_was_added(steps: list[tuple[str, int, int]]) -> N
 
 
 @given(changes, st.integers(1, 4))
-def test_it_forgets_rather_than_grows(steps: list[tuple[str, int, int]], most: int) -> None:
+def test_verified_range_cache_is_bounded_and_never_contains_unverified_indexes(
+    steps: list[tuple[str, int, int]], most: int
+) -> None:
     """What it forgets has to be looked at again; what was never looked at it never has."""
     checked, expected = VerifiedEntryRanges(most), set[int]()
     for _, index, count in steps:

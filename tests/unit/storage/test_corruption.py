@@ -50,7 +50,7 @@ def filled(seed):
 
 @settings(max_examples=400, deadline=None)
 @given(seed=st.integers(0, 30), place=places, bit=st.integers(0, 7))
-def test_a_changed_bit_is_never_served(seed, place, bit):
+def test_log_with_a_flipped_bit_raises_or_returns_correct_data(seed, place, bit):
     """Whichever bit of a segment changes: the log says the same as before, or an error."""
     logs, says = filled(seed)
     paths = logs.segment_paths()
@@ -77,7 +77,9 @@ def test_a_changed_bit_is_never_served(seed, place, bit):
     length=st.integers(1, 3000),
     noise=st.booleans(),
 )
-def test_a_changed_stretch_is_never_served(seed, place, length, noise):
+def test_log_with_an_overwritten_byte_range_raises_or_returns_correct_data(
+    seed, place, length, noise
+):
     """The same for a stretch that became zeros, or noise."""
     logs, says = filled(seed)
     paths = logs.segment_paths()
@@ -98,7 +100,7 @@ def test_a_changed_stretch_is_never_served(seed, place, length, noise):
 
 @settings(max_examples=150, deadline=None)
 @given(seed=st.integers(0, 30), place=places, bit=st.integers(0, 7))
-def test_verify_finds_every_changed_bit(seed, place, bit):
+def test_verify_detects_any_flipped_bit_in_the_log(seed, place, bit):
     """Below the end of the records there is no bit that may change unnoticed."""
     logs, _ = filled(seed)
     assert [report.problem for report in verify_log(logs.directory, files=logs.disk)][-1] is None
@@ -117,7 +119,7 @@ def test_verify_finds_every_changed_bit(seed, place, bit):
     assert last.problem is not None
 
 
-def test_damage_after_the_last_sync_mark_is_truncated_as_an_unsynced_tail(logs):
+def test_corruption_after_the_last_fsync_marker_is_truncated_as_a_torn_write(logs):
     """Nothing says that the last write was finished, so it is cut off, and that is told."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -137,7 +139,7 @@ def test_damage_after_the_last_sync_mark_is_truncated_as_an_unsynced_tail(logs):
 
 
 @pytest.mark.parametrize("how", ["bit", "zeros", "noise"])
-def test_damage_before_a_sync_mark_is_reported_as_corruption(logs, how):
+def test_corruption_before_an_fsync_marker_is_reported(logs, how):
     """A second after the last write the log knows that all of it was durable."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))
@@ -194,7 +196,7 @@ def test_corruption_in_unsynced_writes_is_treated_as_a_torn_tail(logs):
     assert store.torn_tail is not None
 
 
-def test_a_sync_mark_inside_an_entrys_data_is_ignored(logs):
+def test_fsync_marker_bytes_inside_entry_data_are_ignored(logs):
     """Data that looks like a mark of this very file does not turn a tail into corruption."""
     store = logs.open(segment_bytes=8192)
     append(store, entry(1, b"first"))

@@ -94,7 +94,7 @@ def test_data_directory_locked_by_another_process_cannot_be_opened(tmp_path):
     DataDirectory.open_or_create(tmp_path).close()
 
 
-def test_has_log_is_false_until_the_first_raft_log_write(tmp_path):
+def test_data_directory_reports_no_log_until_the_first_raft_log_write(tmp_path):
     """An empty log is no log: a member that never wrote may still start or join."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         assert not directory.has_log
@@ -132,7 +132,7 @@ def test_a_torn_first_write_does_not_count_as_a_log(tmp_path):
         assert not directory.has_log
 
 
-def test_corrupted_durable_first_write_is_not_treated_as_a_torn_write(tmp_path):
+def test_corrupt_first_write_that_was_synced_is_not_treated_as_a_torn_write(tmp_path):
     """What had been durable is not forgotten, whatever is left of it."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -151,7 +151,7 @@ def test_corrupted_durable_first_write_is_not_treated_as_a_torn_write(tmp_path):
             discard_torn(directory.log_path)
 
 
-def test_has_log_detects_a_multi_segment_log_without_reading_the_segments(tmp_path):
+def test_multi_segment_log_is_detected_without_reading_the_segments(tmp_path):
     """More than one segment is enough."""
     with DataDirectory.open_or_create(tmp_path) as directory:
         log = open_log(directory)
@@ -198,7 +198,7 @@ def test_corrupt_metadata_file_error_names_the_file(tmp_path, name, text):
 
 
 @given(data=st.one_of(st.binary(max_size=12), st.text("0123456789 \n\t\x1d-+_").map(str.encode)))
-def test_a_format_file_of_any_bytes_is_a_version_or_named(tmp_path_factory, data):
+def test_invalid_format_file_gives_an_error_naming_the_directory(tmp_path_factory, data):
     """Nobody meets another error than those two."""
     directory = tmp_path_factory.mktemp("format")
     (directory / "FORMAT").write_bytes(data)
@@ -226,7 +226,7 @@ def test_write_file_replaces_atomically_with_the_requested_mode(tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["FORMAT", "LOCK", "key"]
 
 
-def test_open_existing_does_not_create_a_missing_data_directory(tmp_path):
+def test_opening_an_existing_data_directory_does_not_create_a_missing_one(tmp_path):
     """A mistyped path is an error, not a new data directory."""
     with pytest.raises(StorageError, match="not a data directory"):
         DataDirectory.open_existing(tmp_path / "typo")
@@ -272,7 +272,7 @@ def test_bit_flips_in_the_identity_file_are_detected(tmp_path):
     assert NodeIdentity.decode(json.dumps(fields).encode()) == IDENTITY
 
 
-def test_only_a_new_restore_can_open_an_unfinished_restore_directory(tmp_path):
+def test_unfinished_restore_directory_can_be_opened_only_by_another_restore(tmp_path):
     """Nobody opens the directory but the next restore, which begins with nothing."""
     path = tmp_path / "data"
     with DataDirectory.open_for_restore(path) as directory:
@@ -313,7 +313,7 @@ def test_a_restore_can_be_repeated_after_an_early_interruption(tmp_path, left):
         assert {each.name for each in tmp_path.iterdir()} == {"FORMAT", "LOCK", "restoring"}
 
 
-def test_a_restore_takes_only_an_empty_directory(tmp_path):
+def test_restore_requires_an_empty_directory(tmp_path):
     """What somebody else keeps there stays, and nothing is added."""
     (tmp_path / "lost+found").mkdir()
     with DataDirectory.open_for_restore(tmp_path):

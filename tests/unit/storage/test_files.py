@@ -145,7 +145,7 @@ def test_descriptors_of_a_removed_file_are_closed(tmp_path):
         pass
 
 
-def test_the_pool_raises_instead_of_opening_a_file_when_opening_is_not_allowed(tmp_path):
+def test_descriptor_pool_raises_on_a_miss_when_opening_files_is_disallowed(tmp_path):
     """Since opening may wait; one that is open is given at once."""
     path = tmp_path / "file"
     path.write_bytes(b"data")
@@ -166,7 +166,7 @@ def test_the_pool_raises_instead_of_opening_a_file_when_opening_is_not_allowed(t
     pool.close()
 
 
-def test_pread_if_cached_returns_all_requested_bytes_or_none(tmp_path):
+def test_cached_read_returns_all_requested_bytes_or_none(tmp_path):
     """The same bytes, or none where the system cannot tell; never fewer than were asked for."""
     path = tmp_path / "file"
     path.write_bytes(b"some data")

@@ -181,7 +181,7 @@ def test_entry_above_the_maximum_record_size_is_refused(logs):
         append(store, entry(1, bytes(BODY_BYTES_MAX + 1)))
 
 
-def test_hard_state_only_writes_roll_over_and_delete_old_segments(logs):
+def test_segments_with_only_hard_state_records_roll_over_and_are_deleted(logs):
     """Hard states without entries go on to a new segment too, and the old one leaves the disk."""
     store = logs.open(segment_bytes=4096)
     for term in range(1, 500):
@@ -512,7 +512,7 @@ def test_purge_on_a_full_disk_raises_and_succeeds_once_space_is_free(logs):
     assert store.first_index() == 6
 
 
-def test_failing_to_preallocate_the_next_segment_marks_the_log_full_but_is_not_fatal(logs):
+def test_failed_segment_preallocation_marks_the_log_as_full_but_is_not_fatal(logs):
     """The log goes on in the room it has, says that it is full, and recovers when there is room."""
     logs.disk.capacity = 11_000
     store = logs.open(reserve_bytes=1 << 20)
@@ -526,7 +526,7 @@ def test_failing_to_preallocate_the_next_segment_marks_the_log_full_but_is_not_f
     assert store.has_room(0)
 
 
-def test_free_disk_space_is_noticed_even_if_the_reserve_allows_no_next_segment(logs):
+def test_log_clears_its_disk_full_state_even_if_the_quota_allows_no_spare_segment(logs):
     """No segment ahead is made, and the log does not stay full for the want of one."""
     logs.disk.capacity = 11_000
     store = logs.open(reserve_bytes=1 << 20)
@@ -542,7 +542,7 @@ def test_free_disk_space_is_noticed_even_if_the_reserve_allows_no_next_segment(l
     assert PREALLOCATED_SEGMENT_FILE not in logs.disk.names(logs.directory)
 
 
-def test_has_room_turns_false_near_the_disk_reserve_and_true_after_a_purge(logs):
+def test_log_reports_no_room_near_the_disk_quota_and_room_again_after_a_purge(logs):
     """The receiver must stop before the reserve is used up; a purge makes room."""
     store = logs.open(segment_bytes=4096, reserve_bytes=5 * 4096)
     index = 0
@@ -676,7 +676,7 @@ def test_opening_the_log_zeroes_the_bytes_of_a_torn_tail(logs):
     assert store.last_index() == 1
 
 
-def test_leftover_record_from_before_a_crash_is_not_revived_by_a_later_append(logs):
+def test_stale_record_from_before_a_crash_does_not_reappear_after_a_later_append(logs):
     """It verifies by itself and its index fits, but it does not follow the record before it."""
     store = logs.open(segment_bytes=8192)
     path = logs.segment_paths()[0]
@@ -872,7 +872,7 @@ def test_entry_has_no_file_offset_until_its_checksum_has_been_verified(logs, cac
     assert [index for index in range(1, 60) if store.stored(index)] == [51]
 
 
-def test_entry_offset_is_found_between_sparse_index_points(logs):
+def test_entry_offset_is_found_for_entries_between_sparse_index_points(logs):
     """By the headers of the records before it, marks and hard states among them."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 300):
@@ -897,7 +897,7 @@ def test_a_removed_segment_stays_readable_while_it_is_open(logs):
         pass
 
 
-def test_opening_an_entry_by_offset_detects_a_different_record_at_that_offset(logs):
+def test_opening_an_entry_by_offset_fails_if_another_record_is_at_that_offset(logs):
     """Before anything of it is handed out: a wrong index, no entry, no record, nothing."""
     store = logs.open(segment_bytes=1 << 20)
     for index in range(1, 4):

@@ -21,15 +21,15 @@ TABLE = rb"""22 1 259:1 / / rw,relatime shared:1 - ext4 /dev/root rw,discard,err
 
 
 @pytest.mark.parametrize("device", [(259, 1), (259, 10), (8, 1)])
-def test_ext4_and_xfs_overwrite_in_place(device):
+def test_ext4_and_xfs_are_detected_as_overwriting_in_place(device):
     assert device_overwrites_in_place(TABLE, os.makedev(*device))
 
 
 @pytest.mark.parametrize("device", [(8, 17), (8, 48), *((0, minor) for minor in range(30, 36))])
-def test_other_file_systems_and_unlisted_devices_do_not_overwrite_in_place(device):
+def test_unknown_file_systems_and_devices_are_not_assumed_to_overwrite_in_place(device):
     assert not device_overwrites_in_place(TABLE, os.makedev(*device))
 
 
-def test_a_directory_without_a_disk_does_not_count_as_overwriting_in_place(tmp_path):
+def test_directory_without_a_block_device_is_not_assumed_to_overwrite_in_place(tmp_path):
     assert not overwrites_in_place(Path("/proc"))
     assert not overwrites_in_place(tmp_path / "missing")

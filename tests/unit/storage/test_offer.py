@@ -34,7 +34,7 @@ OFFER = CopyManifest(
 )
 
 
-def test_log_copy_offer_round_trips_through_encode_and_decode() -> None:
+def test_file_list_for_a_log_copy_round_trips_through_encoding() -> None:
     assert CopyManifest.decode(OFFER.encode()) == OFFER
 
 
@@ -54,7 +54,7 @@ def test_log_copy_offer_round_trips_through_encode_and_decode() -> None:
         (("index_files", 0, "digest"), []),
     ],
 )
-def test_offer_with_a_wrongly_typed_field_is_refused(
+def test_file_list_for_a_log_copy_with_a_wrongly_typed_field_is_refused(
     path: tuple[str | int, ...], value: object
 ) -> None:
     fields = json.loads(zlib.decompress(OFFER.encode()))

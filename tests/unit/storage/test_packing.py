@@ -79,7 +79,7 @@ def tails_of(store, entries, places):
 
 @settings(max_examples=25)
 @given(seed=st.integers(0, 1 << 30), before=st.sampled_from(FORMS), after=st.sampled_from(FORMS))
-def test_any_entries_come_back(seed, before, after):
+def test_any_entries_are_read_back_unchanged_after_segment_compaction(seed, before, after):
     """Also empty ones, configurations and data that is no command; from any form to any."""
     rng, logs, entries, term = Random(seed), Logs(), [], 1
     for index in range(1, 60):
@@ -103,7 +103,7 @@ def test_any_entries_come_back(seed, before, after):
         store = logs.open(at_rest=after, keys=KEYS)
 
 
-def test_segment_packing_reduces_disk_usage_by_removing_per_entry_overhead(logs):
+def test_segment_compaction_reduces_disk_usage_by_removing_per_entry_overhead(logs):
     """The reserve sees that, also after a start."""
     entries = [command(index, tail=Random(index).randbytes(400)) for index in range(1, 120)]
     store = written(logs, entries, segment_bytes=64 << 10)
@@ -118,7 +118,7 @@ def test_segment_packing_reduces_disk_usage_by_removing_per_entry_overhead(logs)
     assert logs.open().saved_bytes == saved != {}
 
 
-def test_only_small_committed_and_applied_entries_are_packed(logs):
+def test_only_small_committed_and_applied_entries_are_compacted(logs):
     store = written(logs)
     assert pack(store, applied=store.segment_sizes()[0][2] - 2) == [True, False]
     append(store, *(command(index, term=2) for index in range(41, 150)))
@@ -129,7 +129,7 @@ def test_only_small_committed_and_applied_entries_are_packed(logs):
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_entry_tails_are_read_from_packed_and_unpacked_segments(logs, form):
+def test_end_of_an_unencrypted_entry_is_readable_before_and_after_segment_compaction(logs, form):
     """Packed ones need no places; the others have none if their entries must be opened."""
     store = written(logs, at_rest=form)
     _, places = store.read_with_offsets(1, 41, ALL)
@@ -145,7 +145,7 @@ def test_entry_tails_are_read_from_packed_and_unpacked_segments(logs, form):
     assert store.read_tails(np.array([1, 3]), np.full(2, len(TEXT) + 1), np.zeros(2, int)) is None
 
 
-def test_encrypted_entries_stay_encrypted_after_packing(logs):
+def test_encrypted_entries_stay_encrypted_after_segment_compaction(logs):
     written(logs, at_rest=SEALS).close()
     store = logs.open(keys=KEYS)
     assert all(pack(store))
@@ -157,7 +157,7 @@ def test_encrypted_entries_stay_encrypted_after_packing(logs):
         logs.open()
 
 
-def test_span_index_records_are_encrypted_like_new_log_entries():
+def test_log_index_records_are_encrypted_like_new_log_entries():
     clear, sealed = (Logs().open(at_rest=form) for form in (PLAIN, SEALS))
     note = sealed.encrypt_span_summary(TEXT)
 
@@ -167,7 +167,7 @@ def test_span_index_records_are_encrypted_like_new_log_entries():
     assert open_note(note[:-1], KEYS) is open_note(note[:10], KEYS) is None
 
 
-def test_reader_of_a_segment_opened_before_packing_still_reads_correct_data(logs):
+def test_reader_opened_before_segment_compaction_still_reads_correct_data(logs):
     """The file is closed when its last reader lets go."""
     store = written(logs)
     old = logs.disk.names_now[logs.segment_paths()[0]]
@@ -183,7 +183,7 @@ def test_reader_of_a_segment_opened_before_packing_still_reads_correct_data(logs
 
 
 @pytest.mark.parametrize("call", ["open", "pread"])
-def test_reads_stay_correct_when_the_segment_is_packed_concurrently(call):
+def test_reads_stay_correct_during_concurrent_segment_compaction(call):
     """At each call of the reader, which also has to load the indexes."""
     for calls in range(9):
         logs = Logs()
@@ -202,7 +202,7 @@ def test_reads_stay_correct_when_the_segment_is_packed_concurrently(call):
 
 @pytest.mark.parametrize("steps", [1, 2])
 @pytest.mark.parametrize("event", ["purge", "snapshot"])
-def test_a_segment_purged_during_packing_is_not_recreated(logs, steps, event):
+def test_segment_purged_during_compaction_is_not_recreated(logs, steps, event):
     store = written(logs)
     job = packing(store)
     for _ in range(steps):
@@ -217,7 +217,7 @@ def test_a_segment_purged_during_packing_is_not_recreated(logs, steps, event):
     assert (len(logs.segment_paths()), has_copy(logs)) == (1, False)
 
 
-def test_uncommitted_entries_after_a_packed_segment_can_still_be_overwritten(logs):
+def test_uncommitted_entries_after_a_compacted_segment_can_still_be_overwritten(logs):
     store = logs.open()
     append(store, *(command(index) for index in range(1, 100)))
     stop = store.segment_sizes()[0][1]
@@ -230,7 +230,7 @@ def test_uncommitted_entries_after_a_packed_segment_can_still_be_overwritten(log
     assert read_all(logs.open()) == [*map(command, range(1, stop)), command(stop, term=2)]
 
 
-def test_a_crash_at_any_call_leaves_either_the_packed_or_the_unpacked_segment():
+def test_crash_during_compaction_leaves_either_the_old_or_the_new_segment():
     for calls in range(100):
         logs = Logs()
         logs.disk.random.seed(calls)
@@ -250,7 +250,7 @@ def test_a_crash_at_any_call_leaves_either_the_packed_or_the_unpacked_segment():
 
 
 @pytest.mark.parametrize("call", ["create", "pwritev", "fsync", "rename", "sync_directory"])
-def test_a_disk_error_during_packing_loses_no_data(logs, call):
+def test_disk_error_during_segment_compaction_loses_no_data(logs, call):
     store = written(logs)
     job = packing(store)
     logs.disk.errors[call] = errno.EIO
@@ -262,7 +262,7 @@ def test_a_disk_error_during_packing_loses_no_data(logs, call):
     assert not has_copy(logs)
 
 
-def test_segment_packing_pauses_and_frees_its_temporary_file_when_disk_space_is_low(logs):
+def test_segment_compaction_pauses_and_deletes_its_temporary_file_on_low_disk_space(logs):
     """It does not begin without room, waits for room in the reserve, and gives back what it has."""
     store = written(logs)
     job, disk = packing(store), logs.disk
@@ -285,7 +285,7 @@ def test_segment_packing_pauses_and_frees_its_temporary_file_when_disk_space_is_
     assert pack(store, job=job) == [True, True]
 
 
-def test_packing_works_within_a_full_disk_reserve_without_exceeding_it(logs):
+def test_segment_compaction_does_not_exceed_a_full_disk_quota(logs):
     """Purges keep it as full as they may, and yet every segment finds room for its copy."""
     sizes = {"segment_bytes": 8 << 10, "reserve_bytes": 40 << 10}
     store = logs.open(**sizes)
@@ -300,7 +300,7 @@ def test_packing_works_within_a_full_disk_reserve_without_exceeding_it(logs):
     assert store.first_index() > 80
 
 
-def test_packing_a_corrupt_segment_raises_instead_of_hiding_the_damage(logs):
+def test_compacting_a_corrupt_segment_raises_instead_of_hiding_the_corruption(logs):
     """A new checksum would hide it."""
     store = written(logs)
     path = logs.segment_paths()[1]
@@ -320,7 +320,7 @@ def repair(logs, entries=ENTRIES):
 
 
 @pytest.mark.parametrize("form", [PLAIN, BOTH])
-def test_corruption_in_a_packed_segment_is_reported_and_repaired(logs, form):
+def test_corruption_in_a_compacted_segment_is_reported_and_repaired(logs, form):
     """Anywhere after the header, and also in a block that has just been read."""
     store = written(logs, at_rest=form)
     pack(store)
@@ -345,7 +345,9 @@ def test_corruption_in_a_packed_segment_is_reported_and_repaired(logs, form):
 
 @pytest.mark.parametrize("peer", [[], [command(index, term=7) for index in range(1, 41)]])
 @pytest.mark.parametrize("keeps_index", [True, False])
-def test_packed_segment_repair_refuses_a_peer_with_a_different_log(logs, peer, keeps_index):
+def test_corrupt_segment_is_not_repaired_from_a_peer_whose_raft_log_differs(
+    logs, peer, keeps_index
+):
     store = written(logs)
     pack(store)
     store.close()
@@ -356,7 +358,7 @@ def test_packed_segment_repair_refuses_a_peer_with_a_different_log(logs, peer, k
         repair(logs, peer)
 
 
-def test_log_ending_in_a_packed_segment_fails_to_open(logs):
+def test_log_fails_to_open_if_the_segment_after_a_compacted_segment_is_missing(logs):
     """It has no votes, so a log that ends with it must not open."""
     store = written(logs)
     pack(store)

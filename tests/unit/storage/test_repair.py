@@ -331,7 +331,7 @@ def test_segments_can_be_repaired_while_the_log_is_open(form, is_packed, number)
             assert not any(e.data and e.data in member.data(path) for e in member.peer.values())
 
 
-def test_segment_repair_at_full_disk_quota_reuses_the_preallocated_segments_space():
+def test_segment_repair_at_a_full_disk_quota_reuses_preallocated_space():
     member = Member(seed=1)
     store = member.open(segment_bytes=SEGMENT_BYTES)
     for index in range(member.says.last + 1, member.says.last + 9):
@@ -358,7 +358,7 @@ def test_segment_repair_at_full_disk_quota_reuses_the_preallocated_segments_spac
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_segment_indexes_and_sync_marks_are_repaired_locally_in_every_encoding(form):
+def test_segment_indexes_and_fsync_markers_are_repaired_without_a_peer(form):
     """The index of a closed segment, and a mark of the last one: byte for byte, without a peer."""
     member = Member(form=form)
     sound = member.images()

@@ -65,7 +65,7 @@ def check(index, records):
 
 
 @given(steps=steps)
-def test_every_entry_is_found(steps):
+def test_segment_index_locates_every_entry(steps):
     """From the point before it, through records in order, to any entry that was not replaced."""
     index, records = SegmentIndex(70), {}
     apply(index, records, steps)
@@ -74,7 +74,7 @@ def test_every_entry_is_found(steps):
 
 
 @given(first=steps, second=steps)
-def test_a_tail_merges_to_the_same(first, second):
+def test_merging_a_segment_index_continuation_equals_adding_entries_directly(first, second):
     """What a write gathers aside and merges later equals what it would have added directly."""
     index, records = SegmentIndex(70), {}
     offset = apply(index, records, first)
@@ -91,7 +91,7 @@ def test_a_tail_merges_to_the_same(first, second):
 
 
 @given(steps=steps)
-def test_an_index_survives_its_encoding(steps):
+def test_segment_index_round_trips_through_the_footer(steps):
     """The footer gives back the same index and the place where the records end."""
     index = SegmentIndex(70)
     apply(index, {}, steps)
@@ -103,7 +103,7 @@ def test_an_index_survives_its_encoding(steps):
 
 
 @given(data=st.binary(max_size=200))
-def test_noise_is_no_index(data):
+def test_random_bytes_are_not_accepted_as_a_segment_footer(data):
     """Whatever stands at the end of a file, it is taken only when it verifies."""
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)
@@ -150,7 +150,7 @@ def test_a_header_round_trips_with_its_encoding_and_size(header):
     offset=st.integers(8, 200),
     bit=st.integers(0, 7),
 )
-def test_a_damaged_header_is_refused(header, offset, bit):
+def test_segment_header_with_any_flipped_bit_is_rejected(header, offset, bit):
     """Any bit."""
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)

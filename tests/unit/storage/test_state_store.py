@@ -187,7 +187,7 @@ def test_rocksdb_keeps_a_single_info_log_file_across_reopenings(tmp_path):
     first=st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)),
     second=st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1)),
 )
-def test_keys_sort_as_their_numbers(first, second):
+def test_database_keys_sort_by_channel_and_then_by_number(first, second):
     """By channel, then by number; and the kinds of rows never meet."""
     for make in (batch_key, file_key):
         assert (make(*first) < make(*second)) == (first < second)

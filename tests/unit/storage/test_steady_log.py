@@ -128,7 +128,7 @@ class Side:
         max_size=30,
     ),
 )
-def test_both_paths_leave_the_same_log(form, short_writes, steps):
+def test_fast_and_general_append_paths_write_the_same_log(form, short_writes, steps):
     steady, general = (
         Side(steady=steady, form=form, short_writes=short_writes) for steady in (True, False)
     )

@@ -79,7 +79,7 @@ def test_verify_refuses_a_log_that_is_locked_or_missing(tmp_path):
         list(verify_log(tmp_path / "empty"))
 
 
-def test_damage_before_a_purge_record_is_reported_in_the_damaged_segment(logs):
+def test_verify_names_the_corrupt_segment_and_not_an_already_purged_segment(logs):
     """It is named, and not a segment that the purge removed, of which the damaged one tells."""
     store = logs.open()
     for index in range(1, 21):

@@ -80,7 +80,7 @@ def stored_data(store):
 
 @both_paths
 @pytest.mark.parametrize("size", [1600, 16 * 1600])
-def test_zero_filling_avoids_journal_commits_for_most_small_writes(steady, size):
+def test_prewriting_zeros_avoids_file_system_journal_commits_for_small_writes(steady, size):
     logs = new_logs()
     store = logs.open(segment_bytes=LARGE_SEGMENT_BYTES)
     while len(logs.segment_paths()) < 3:
@@ -91,7 +91,7 @@ def test_zero_filling_avoids_journal_commits_for_most_small_writes(steady, size)
 
 
 @both_paths
-def test_zero_filling_uses_small_page_cache_pages(steady):
+def test_prewriting_zeros_uses_small_page_cache_pages(steady):
     logs = new_logs()
     store = logs.open()
     for _ in range(20):

@@ -120,7 +120,7 @@ def feed(data, limits, pieces=()):
 
 
 @given(st.lists(messages, max_size=5), st.lists(st.integers(1, 4000), max_size=30))
-def test_messages_survive_the_wire_however_it_is_cut(sent, pieces):
+def test_raft_messages_round_trip_however_the_byte_stream_is_split(sent, pieces):
     """Any messages, received in any pieces, are the same messages, entries with checksums."""
     data = b"".join(b"".join(encode_message(message)) for message in sent)
     frames, buffer = feed(data, APPEND_LIMITS, pieces)
@@ -153,7 +153,7 @@ def test_encode_message_sends_a_precomputed_entry_checksum_unchanged():
 
 
 @given(st.binary(min_size=1, max_size=200))
-def test_garbage_is_refused_or_waited_for(data):
+def test_random_bytes_never_decode_to_a_frame(data):
     """Random bytes never give a frame: an error, or too few bytes to tell."""
     try:
         frames, buffer = feed(data, HELLO_LIMITS)
@@ -165,7 +165,7 @@ def test_garbage_is_refused_or_waited_for(data):
 
 @settings(max_examples=300)
 @given(messages, st.data())
-def test_any_flipped_bit_is_noticed(message, data):
+def test_message_with_a_flipped_bit_is_never_decoded(message, data):
     """One damaged bit anywhere in a message is an error, or leaves the frame incomplete."""
     encoded = bytearray(b"".join(encode_message(message)))
     bit = data.draw(st.integers(0, len(encoded) * 8 - 1))
@@ -204,7 +204,7 @@ def test_invalid_frame_type_is_rejected_before_the_header_is_complete():
         feed(b"\x00\x00\x00\x00\xff", HELLO_LIMITS)
 
 
-def test_message_above_1_mib_is_allowed_only_on_the_append_lane():
+def test_message_above_1_mib_is_allowed_only_on_the_append_connection():
     """A message above 1 MiB passes on the append lane only."""
     message = Message(MessageType.APP, 1, 2, entries=[Entry(1, 1, data=b"x" * URGENT_BYTES_MAX)])
     data = b"".join(encode_message(message))
@@ -274,7 +274,7 @@ def test_inconsistent_raft_message_raises_frame_error_despite_a_valid_checksum(b
 
 
 @given(messages, st.integers(1, 40))
-def test_the_steady_path_decodes_exactly_one_usual_message(message, cut):
+def test_fast_decoder_accepts_only_a_single_complete_append_or_heartbeat_frame(message, cut):
     """A part of one, two of them, and every other kind are left to the frame buffer."""
     frame = b"".join(encode_message(message))
     is_usual = (
@@ -300,7 +300,7 @@ def test_hello_frame_round_trips_and_a_non_protobuf_body_is_refused():
 
 
 @given(st.lists(st.binary(max_size=6000), max_size=12))
-def test_gathering_changes_no_byte(buffers):
+def test_gather_joins_small_buffers_without_changing_their_bytes(buffers):
     """Joined buffers hold the same bytes, and no two small neighbours stay apart."""
     gathered = gather(buffers)
 
@@ -310,7 +310,7 @@ def test_gathering_changes_no_byte(buffers):
 
 
 @given(st.lists(st.binary(max_size=50), max_size=8), st.data())
-def test_a_partial_send_leaves_the_rest(buffers, data):
+def test_drop_sent_returns_exactly_the_unsent_bytes(buffers, data):
     """After any number of sent bytes exactly the others are left."""
     whole = b"".join(buffers)
     count = data.draw(st.integers(0, len(whole)))

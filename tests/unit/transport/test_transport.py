@@ -143,7 +143,7 @@ def append(sender, receiver, size, index=0):
     )
 
 
-async def test_raft_messages_arrive_in_order_on_the_append_and_urgent_lanes():
+async def test_raft_messages_arrive_in_order_on_both_peer_connections():
     """Small and large messages reach the other member's node, each lane in its order."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -219,7 +219,7 @@ async def test_peer_is_down_only_when_it_refuses_connections_and_has_none_open()
         await eventually(lambda: a.transport.facts(idb).is_down)
 
 
-async def test_sending_a_snapshot_does_not_yet_report_success_or_failure():
+async def test_snapshot_result_is_not_reported_at_the_time_of_sending():
     """Only its receiver can say that it arrived; that the connection broke is said."""
     async with members("a", "b") as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
@@ -339,7 +339,7 @@ async def test_removed_member_is_disconnected_and_told_of_its_removal():
         assert a.transport.facts(idb) is None
 
 
-async def test_member_accepts_an_unknown_peer_whose_handshake_shows_a_newer_membership():
+async def test_unknown_peer_is_accepted_if_its_handshake_shows_a_newer_membership():
     """Who was added since, as its hello proves, is heard and answered although unknown here."""
     async with members("a", "b") as (cluster, a, b):
         # a does not know b yet: it goes by an older membership, of itself alone.
@@ -635,7 +635,7 @@ async def test_rpc_cancelled_by_the_caller_logs_no_warning_on_the_server(caplog)
     assert not [each for each in caplog.records if each.levelno >= logging.WARNING]
 
 
-async def test_non_members_may_call_only_open_methods():
+async def test_non_members_may_call_only_public_rpc_methods():
     """Without being a member one may call only what is open to strangers."""
     async with members("a", "b") as (_, _a, b):
         b.transport.register("secret", echo)
@@ -710,7 +710,7 @@ def test_send_queue_enforces_its_message_count_and_byte_limits():
     assert len(queue) == 1
 
 
-def test_appends_and_snapshots_share_a_lane_and_other_messages_are_urgent():
+def test_appends_and_snapshots_use_a_separate_connection_from_other_raft_messages():
     """Empty appends travel behind those with entries, snapshots too; the rest is urgent."""
     assert lane_of(Message(MessageType.APP)) is Lane.APPEND
     assert lane_of(Message(MessageType.SNAP)) is Lane.APPEND
@@ -797,7 +797,7 @@ async def test_peer_is_reported_down_only_when_all_its_urls_refuse_connections()
         await eventually(lambda: a.transport.facts(idb).is_down)
 
 
-async def test_stopped_peer_is_reported_down_by_either_lane():
+async def test_stopped_peer_is_reported_down_by_either_of_its_connections():
     """The node gives up its leader on this report, and the other lane may be waiting."""
 
     waiting = trio.Event()
@@ -819,9 +819,7 @@ async def test_stopped_peer_is_reported_down_by_either_lane():
 
 @pytest.mark.parametrize("repeatable", [False, True])
 @pytest.mark.parametrize("second", ["refuses", "answers"])
-async def test_rpc_that_failed_after_sending_is_still_marked_sent_when_another_url_is_tried(
-    second, repeatable
-):
+async def test_failed_rpc_stays_marked_as_sent_when_retried_at_another_url(second, repeatable):
     """Its caller must not take it for undone, and only a repeatable one is sent again."""
     async with members("a", "b", timings=Timings()) as (cluster, a, b):
         calls, streams, accept = [], [], b.transport._security.accept

@@ -24,7 +24,7 @@ def server(address: str, **more: object) -> PromotionAssessment:
 
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
-async def test_failover_candidates_include_configured_addresses_and_all_attached_replicas(
+async def test_failover_candidates_include_configured_addresses_and_attached_replicas(
     pair: Pair, asked: str
 ) -> None:
     """One that cannot be asked is listed too. Nobody logs in where only a replica says."""

@@ -113,7 +113,7 @@ async def test_failover_to_a_read_only_server_prints_the_promote_command(pair: P
     assert f"kingbus source failover --to {THIRD} --promote USER" in found["notes"][0]
 
 
-async def test_transactions_only_on_the_old_source_are_discarded_only_on_request(
+async def test_failover_discards_transactions_unique_to_the_old_source_only_on_request(
     pair: Pair, autojump_clock: trio.testing.MockClock
 ) -> None:
     browser = await started(pair)
@@ -185,7 +185,7 @@ async def test_errant_transactions_are_accepted_only_on_request(pair: Pair) -> N
     assert GtidSet.decode(pair.shared.state.choice.accepted) == GtidSet.parse(f"{B}:1-2")
 
 
-async def test_transaction_marked_for_discard_is_still_served_until_the_failover_happens(
+async def test_transactions_to_be_discarded_are_still_served_until_the_failover(
     pair: Pair,
 ) -> None:
     """Until then the source has it, and so replicas must get it."""
@@ -211,7 +211,7 @@ async def test_discarding_transactions_is_refused_while_a_replica_is_receiving_t
     assert (status, "is getting them" in message) == (409, True)
 
 
-async def test_old_source_stays_marked_as_replaced_after_removal_from_the_candidate_list(
+async def test_old_source_is_still_marked_as_replaced_after_leaving_the_candidate_list(
     pair: Pair,
 ) -> None:
     browser = await started(pair)
@@ -403,7 +403,7 @@ def hold(pair: Pair, executed: str) -> None:
     pair.shared.state.names_used.add("binlog.000001", 1)
 
 
-async def test_accept_gap_accepts_only_the_exact_missing_gtid_set(pair: Pair) -> None:
+async def test_accepting_a_gap_requires_the_exact_missing_gtid_set(pair: Pair) -> None:
     """In the log, and the receiver tries at once; any other set would lose what is still there."""
     browser = await started(pair)
     hold(pair, f"{A}:1-5")
@@ -448,7 +448,7 @@ async def test_a_mariadb_gap_extends_to_the_last_purged_gtid_of_each_domain(pair
     assert pair.shared.state.executed == GtidSet.parse("0-1-9,1-1-2..4,7-1-8")
 
 
-async def test_accept_gap_is_refused_while_the_receiver_reads_from_another_candidate(
+async def test_accepting_a_gap_is_refused_while_the_receiver_uses_another_source(
     pair: Pair,
 ) -> None:
     """It has what the first one has purged, and may be about to send it."""
@@ -528,9 +528,7 @@ async def test_failover_retried_after_a_lost_reply_is_applied_once(
 
 
 @pytest.mark.parametrize("arrived", [True, False])
-async def test_accept_gap_retried_after_a_lost_reply_is_applied_once(
-    pair: Pair, arrived: bool
-) -> None:
+async def test_retried_request_to_accept_a_gap_is_applied_once(pair: Pair, arrived: bool) -> None:
     """And a refusal for another reason is told."""
     await started(pair)
     hold(pair, f"{A}:1-5")
@@ -548,7 +546,7 @@ async def test_accept_gap_retried_after_a_lost_reply_is_applied_once(
     assert pair.shared.state.accepted_gap == GtidSet.parse(f"{A}:6-9")
 
 
-async def test_accept_gap_is_refused_on_an_empty_relay(pair: Pair) -> None:
+async def test_accepting_a_gap_is_refused_on_an_empty_relay(pair: Pair) -> None:
     """It begins where start-from says."""
     browser = await started(pair)
     status, message = await browser.refused("PUT", ACCEPT_GAP, {"gtid_set": f"{A}:1"})
@@ -563,7 +561,7 @@ async def test_accept_gap_is_refused_on_an_empty_relay(pair: Pair) -> None:
         ("10.11.18-MariaDB", "0-1-9,0-2-7,1-2-2", "0-1-1..5,0-2-6..7", "0-1-6..9,1-2-2"),
     ],
 )
-def test_sequence_numbers_used_by_another_server_do_not_count_as_missing(
+def test_mariadb_sequence_numbers_used_by_another_server_id_are_not_reported_missing(
     pair: Pair, version: str, source: str, relay: str, missing: str
 ) -> None:
     """MariaDB tells the last number of each server; MySQL's sets are exact."""

@@ -138,7 +138,7 @@ async def test_old_listener_password_stays_valid_until_the_new_one_is_stored(rig
     assert rig.accepts("hunter2")
 
 
-async def test_previous_listener_user_can_still_log_in_after_the_listener_user_changes(
+async def test_previous_replication_user_can_log_in_after_the_listener_gets_a_new_user(
     rig: Rig,
 ) -> None:
     """Replicas may log in as the earlier one, with its password and rights; not without limit."""
@@ -229,7 +229,7 @@ async def test_restarted_node_restores_its_listener_from_stored_settings(rig: Ri
     assert rig.listening is None
 
 
-async def test_configured_listener_accepts_logins_before_its_settings_are_committed_to_raft(
+async def test_listener_accepts_logins_before_its_settings_are_committed_to_raft(
     rig: Rig,
 ) -> None:
     """It accepts at once and survives reconciliation until there is a leader to store it."""

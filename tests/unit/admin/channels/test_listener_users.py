@@ -7,7 +7,7 @@ from tests.support.admin.headers import ADMIN
 from tests.support.admin.tokens import TOKENS
 
 
-async def test_only_an_admin_can_start_a_listener_whose_user_shadows_a_cluster_user() -> None:
+async def test_only_an_admin_can_give_the_listener_a_user_name_that_already_exists() -> None:
     """An operator would lift its REQUIRE and its channel, but may start such a listener again."""
     pair = Pair()
     browser = Browser(pair.n2, TOKENS)

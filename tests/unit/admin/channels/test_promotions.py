@@ -61,7 +61,7 @@ async def ruled_out(browser):
     ]
 
 
-async def test_only_one_promotion_runs_at_a_time_and_none_is_cancelled_after_the_source_switch(
+async def test_promotions_are_exclusive_and_cannot_be_cancelled_after_the_source_switch(
     pair, autojump_clock
 ):
     browser, replies = Browser(pair.n2), {}
@@ -97,7 +97,7 @@ async def test_only_one_promotion_runs_at_a_time_and_none_is_cancelled_after_the
     assert (await browser.data("POST", PROMOTION, next_one))["id"] != record["id"]
 
 
-async def test_promotion_whose_candidate_cannot_be_made_writable_can_be_retried_or_replaced(
+async def test_promotion_can_be_retried_if_the_candidate_cannot_be_made_writable(
     pair, autojump_clock
 ):
     browser = Browser(pair.n1)
@@ -112,7 +112,7 @@ async def test_promotion_whose_candidate_cannot_be_made_writable_can_be_retried_
     assert (record["id"], record["state"], record["candidate"]) == (first, "switched", SECOND)
 
 
-async def test_manual_promotion_keeps_the_failover_cooldown_and_rejects_a_server_being_cloned(pair):
+async def test_manual_promotion_keeps_the_failover_cooldown_and_refuses_a_server_mid_clone(pair):
     browser, last = Browser(pair.n1), Promotion(id=1, state="done", by_guard=True, time=1000)
     await pair.n1.receiver.records.update_source_choice(
         lambda choice: choice.promotion.CopyFrom(last)
@@ -154,7 +154,7 @@ async def test_cancelled_promotion_rejects_further_failover_steps(pair):
     assert pair.shared.state.choice.address == FIRST
 
 
-async def test_guard_may_start_promotion_only_if_source_is_unreachable_and_commits_were_safe(
+async def test_guard_may_promote_only_if_the_source_is_unreachable_and_no_commit_can_be_lost(
     pair, autojump_clock
 ):
     browser, records = Browser(pair.n2), pair.n1.receiver.records

@@ -49,7 +49,7 @@ def test_source_is_declared_unreachable_only_if_the_leader_and_a_majority_agree(
 
 
 @pytest.mark.parametrize(("is_greeted", "otherwise"), [(True, "busy"), (False, "silent")])
-def test_login_timeout_marks_the_source_hung_only_if_an_open_connection_also_failed(
+def test_source_counts_as_hung_only_if_both_login_and_an_open_connection_fail(
     is_greeted, otherwise
 ):
     progress = LoginProgress()

@@ -8,7 +8,7 @@ from tests.support.admin.failover import ACCEPT_GAP, FIRST, A, started
 from tests.support.admin.fakes import Pair
 
 
-async def test_accept_gap_for_a_restored_source_is_refused_until_it_is_ahead_of_the_relay() -> None:
+async def test_accept_gap_is_refused_until_the_restored_source_is_ahead_of_the_relay() -> None:
     """Exactly the set that was told; before that nothing tells old rows from new ones."""
     pair = Pair()
     browser = await started(pair)

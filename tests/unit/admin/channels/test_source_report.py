@@ -77,7 +77,7 @@ async def test_concurrent_requests_for_the_sources_gtid_set_share_one_query(
     assert len(leader.asked) == 2
 
 
-async def test_source_report_expects_no_new_gtids_if_the_source_is_unset_or_has_diverged() -> None:
+async def test_no_pending_gtids_are_reported_for_a_missing_or_diverged_source() -> None:
     """But a restored log may still get whatever a replica has."""
     leader = Leader()
     assert not leader.state.differing.take(HistoryDiffers(source_uuid="a", reason="put back"))
@@ -89,7 +89,7 @@ async def test_source_report_expects_no_new_gtids_if_the_source_is_unset_or_has_
     assert await leader.report() == SourceReport()
 
 
-async def test_no_source_report_is_available_without_a_leader() -> None:
+async def test_sources_gtid_set_is_unavailable_without_a_raft_leader() -> None:
     async def forward(*_: object) -> Any:
         raise UnavailableError("no leader")
 

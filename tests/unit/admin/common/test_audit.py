@@ -137,7 +137,7 @@ async def test_refused_requests_do_not_evict_changes_from_the_audit_log(pair: Pa
     assert len(await lines(browser)) == REPEATS_PER_MINUTE_MAX
 
 
-async def test_audit_rate_limit_for_refusals_applies_even_if_the_statements_differ(
+async def test_refused_statements_share_one_audit_log_rate_limit(
     pair: Pair,
 ) -> None:
     """In SQL the client chooses the names in an action."""
@@ -211,7 +211,7 @@ async def test_a_node_audits_its_own_removal_before_leaving(pair: Pair) -> None:
     assert len(await lines(browser)) == 2
 
 
-async def test_failover_candidate_checks_are_audit_logged_except_routine_checks_of_known_hosts(
+async def test_candidate_checks_are_audit_logged_unless_routine_and_for_a_known_host(
     pair: Pair,
 ) -> None:
     """Each comparison sends the source's password, so an unknown address always leaves a line."""

@@ -73,7 +73,7 @@ async def test_backup_is_flagged_when_the_binlogs_it_needs_are_purged(pair: Pair
     ]
 
 
-async def test_mariadb_backup_gtid_may_have_any_server_id_within_its_domain(pair: Pair) -> None:
+async def test_mariadb_backup_gtid_is_accepted_with_any_server_id_in_its_domain(pair: Pair) -> None:
     pair.shared.state.executed = GtidSet.parse("0-1-500")
     body = {"name": "sunday", "gtids": "0-2-100"}
     assert len(await Browser(pair.n1).data("POST", "/backups", body)) == 1

@@ -78,7 +78,7 @@ async def test_file_list_decodes_gtids_of_closed_binlogs_only_once(
     assert len(decoded) == 1
 
 
-async def test_cached_gtid_strings_are_dropped_with_their_archived_file(
+async def test_cached_gtid_strings_are_evicted_when_their_archived_binlog_is_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise a node would keep those of every file that the archive ever had."""
@@ -112,7 +112,7 @@ async def test_files_purged_during_a_listing_are_omitted(
     assert names == ["binlog.000001", "binlog.000004", "binlog.000005"]
 
 
-async def test_purge_forwarded_by_an_older_member_returns_the_remaining_file_list() -> None:
+async def test_purge_forwarded_by_an_older_member_returns_the_remaining_binlogs() -> None:
     """It passes on the leader's answer; one of this version lists its own files."""
     pair = Pair()
     pair.n1.purger.held = {"binlog.000002"}

@@ -71,7 +71,7 @@ async def test_log_corruption_is_reported_in_the_hash_reply_with_its_offset():
     assert answer.next_index == 1
 
 
-async def test_hashing_or_reading_purged_or_unapplied_log_entries_raises_gone_or_not_found():
+async def test_reading_or_hashing_a_purged_or_unapplied_log_entry_raises():
     """Purged, not applied yet, or never there."""
     log = log_of(b"a", b"b", b"c")
     log.first = 2

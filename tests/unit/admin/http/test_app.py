@@ -169,7 +169,7 @@ async def test_a_node_with_another_cluster_key_is_not_added(pair: Pair, asked: s
         assert len(await browser.data("POST", "/members", new | {"key_id": key_id})) == 3
 
 
-async def test_repeated_join_request_must_ask_for_the_same_voter_or_learner_role(
+async def test_repeated_join_request_cannot_change_between_voter_and_learner(
     pair: Pair,
 ) -> None:
     """Only what it asks for is confirmed: a voter, a learner, or a learner that becomes a voter."""
@@ -208,7 +208,7 @@ async def test_member_removal_by_id_does_not_affect_a_new_member_with_the_same_n
     assert len(await browser.data("DELETE", "/members", {"name": "n3", "id": new})) == 2
 
 
-async def test_wildcard_peer_url_is_rejected_if_the_leader_cannot_connect_back_to_verify_it(
+async def test_wildcard_peer_url_is_rejected_if_the_leader_cannot_reach_the_joining_node(
     pair: Pair,
 ) -> None:
     """Without one nobody would find out that the address is wrong: 400; never as admin URL."""
@@ -590,7 +590,7 @@ async def test_api_change_retried_after_a_lost_reply_is_applied_once(
     assert [member["name"] for member in members] == after.split()
 
 
-async def test_retried_membership_change_still_reports_a_real_conflict(pair: Pair) -> None:
+async def test_retried_membership_change_still_fails_on_a_real_conflict(pair: Pair) -> None:
     """A repeat is a success only where the members are as the request wants them."""
 
     def dies(_target: int) -> None:
@@ -769,7 +769,7 @@ async def test_status_reports_compression_and_encryption_at_rest(pair: Pair) -> 
     }
 
 
-async def test_server_start_binds_the_listener_of_the_node_that_gets_the_request(
+async def test_listener_start_request_binds_the_port_on_the_node_that_receives_it(
     pair: Pair,
 ) -> None:
     """A follower binds its own listener and the leader stores it; a taken port is a conflict."""
@@ -825,7 +825,7 @@ async def test_an_invalid_purge_request_is_refused_and_purges_nothing(
     assert pair.n1.purger.asked == []
 
 
-async def test_source_config_warns_if_reserve_data_size_is_below_three_times_max_binlog_size(
+async def test_setting_a_source_warns_if_the_disk_quota_is_under_three_times_max_binlog_size(
     pair: Pair,
 ) -> None:
     """Against the smallest reserve of the members; a source that does not answer is not judged."""
@@ -914,7 +914,7 @@ async def test_openapi_description_lists_public_routes_and_their_status_codes(pa
     assert "kingbus_raft_term" in (await browser.ask("GET", "/metrics")).text
 
 
-async def test_all_routes_but_probes_need_a_token_and_the_read_token_cannot_write(
+async def test_api_requires_a_token_except_for_health_probes_and_read_tokens_cannot_write(
     pair: Pair,
 ) -> None:
     """With a token every route but the probes needs it; the read token reads only."""

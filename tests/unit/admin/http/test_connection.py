@@ -187,7 +187,7 @@ async def test_a_connection_with_an_incomplete_request_times_out(autojump_clock:
         max_size=8,
     )
 )
-def test_nothing_that_is_sent_ends_the_server(pieces: list[bytes]) -> None:
+def test_http_server_survives_arbitrary_request_bytes(pieces: list[bytes]) -> None:
     """It answers the next client."""
 
     async def run() -> None:

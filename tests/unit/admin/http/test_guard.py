@@ -65,7 +65,7 @@ VALUES = st.recursive(
 @given(st.lists(VALUES.map(json.dumps), min_size=4, max_size=8))
 @example(['{"name": "\\ud83d"}', '{"\\ud83d": 1}', "[" * 300 + "]" * 300, "[NaN, 1e999]"])
 @example(["[" * 5000 + "]" * 5000, "9" * 5000, '{"channel": "\\udc80"}', "{"])
-def test_no_body_breaks_the_audit(bodies: list[str]) -> None:
+def test_audit_log_stays_valid_json_for_any_request_body(bodies: list[str]) -> None:
     """Neither when it is sent now, nor as an earlier version has stored it."""
 
     async def run() -> None:

@@ -45,7 +45,7 @@ async def test_status_page_on_a_follower_shows_all_members_and_the_source(autoju
     assert facts["verdict"]["status"] == "DEGRADED"
 
 
-async def test_status_page_lists_1000_replicas_but_refreshes_less_often(autojump_clock):
+async def test_status_page_refreshes_less_often_with_1000_replicas(autojump_clock):
     """What an open page costs a node each second does not grow with them."""
     pair = Pair()
     pair.n1.listener.attached = [attached(str(number)) for number in range(1000)]
@@ -130,7 +130,7 @@ def test_status_page_merges_audit_and_journal_entries_newest_first(summaries):
     )
 
 
-def test_status_page_hides_routine_server_monitoring_reports_unless_they_were_refused(summaries):
+def test_status_page_hides_routine_monitoring_requests_unless_they_were_refused(summaries):
     sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
     refused = sighting.model_copy(update={"done": False})
     assert sighting.action in summaries
@@ -156,7 +156,7 @@ def test_status_page_shows_all_steps_of_the_last_failover_despite_many_later_eve
     assert events.failover_steps(journal_of(*others)) == []
 
 
-def test_failover_timeline_shows_one_channel_and_caps_events_about_the_old_source():
+def test_failover_timeline_is_per_channel_and_limits_events_about_the_old_source():
     own = ["promotion 7/lost orders", "promotion 7 orders"]
     flapping = ["former-source db1:3306 orders"] * 99
     told = events.failover_steps(journal_of(own[0], "promotion 7", "", own[1], *flapping))

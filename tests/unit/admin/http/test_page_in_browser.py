@@ -54,7 +54,7 @@ def names(page: Page) -> list[str]:
     return list(page.run(f"{ROWS}.map((each) => each.textContent)"))
 
 
-def test_the_only_lagging_replica_of_1000_is_on_the_first_screen(
+def test_status_page_shows_the_one_lagging_replica_of_1000_without_scrolling(
     opened: Opened, healthy: Facts
 ) -> None:
     """Its problem and its row, which nothing covers; and no replica is left out."""
@@ -111,7 +111,7 @@ def test_a_relay_without_managed_servers_shows_no_empty_panels(
     check_layout(page)
 
 
-def test_topology_highlights_dead_and_suspect_servers_among_64_instances(
+def test_topology_view_highlights_dead_and_at_risk_servers_among_64_instances(
     opened: Opened, healthy: Facts
 ) -> None:
     facts = site(healthy, 64, 63)

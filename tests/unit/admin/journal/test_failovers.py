@@ -90,7 +90,7 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
     assert journal.promotion(found, 105) == []
 
 
-def test_journal_orders_the_receiver_status_event_before_or_after_the_source_switch() -> None:
+def test_journal_keeps_receiver_status_and_source_switch_events_in_order() -> None:
     pulling = JournalObservation(kind=KIND_SOURCE, subject="", state="any", text="")
     for address, index in (("old:1", 0), ("new:1", 3)):
         told = PromotionJournal("", (), 104).observe_promotion_steps(
@@ -99,7 +99,7 @@ def test_journal_orders_the_receiver_status_event_before_or_after_the_source_swi
         assert list(told).index(pulling) == index
 
 
-def test_new_leader_computes_failover_write_downtime_from_the_old_leaders_journal_entry() -> None:
+def test_write_downtime_of_a_failover_is_computed_across_a_raft_leader_change() -> None:
     journal = Journal("orders")
     journal.promotion(witnessed("begun"), 102)
     promoted, pause = journal.promotion(
@@ -109,7 +109,7 @@ def test_new_leader_computes_failover_write_downtime_from_the_old_leaders_journa
     assert "at most 10.5 s, from the last known sign of life of old:1" in pause
 
 
-def test_journal_waits_for_the_guard_to_explain_its_candidate_choice_then_times_out() -> None:
+def test_journal_waits_a_limited_time_for_the_guards_failover_explanation() -> None:
     found = ObservedPromotion(promotion_record=record("done"), first_noticed_at=105)
     assert Journal().promotion(found, 105) == []
     assert Journal().promotion(replace(found, guard_candidate_reasons=REASONS), 105)[:2] == REASONS
@@ -119,14 +119,14 @@ def test_journal_waits_for_the_guard_to_explain_its_candidate_choice_then_times_
     assert Journal().promotion(found, 200 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
-def test_journal_uses_the_leaders_failover_reasons_if_an_older_guard_sends_none() -> None:
+def test_journal_uses_the_leaders_failover_explanation_if_an_older_guard_sends_none() -> None:
     found = replace(
         witnessed("begun"), guard_candidate_reasons=(), leader_candidate_reasons=REASONS
     )
     assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
 
 
-def test_failover_write_downtime_includes_an_earlier_unfinished_promotion() -> None:
+def test_failover_downtime_includes_the_time_of_an_earlier_unfinished_promotion() -> None:
     journal = Journal()
     journal.promotion(witnessed("switched"), 102)
     second = witnessed("done", id=9, time=120, replaces="new:1", unfinished=record("switched"))
@@ -187,7 +187,7 @@ def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promo
     assert journal.old_source(later, None, "") == []
 
 
-def test_rewind_journal_entry_names_the_gtids_and_the_saved_binlog_copy() -> None:
+def test_journal_entry_for_a_rollback_lists_the_gtids_and_the_saved_binlog_copy() -> None:
     report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
     (told,) = PromotionJournal("", (), 0).observe_undone_transactions([report])
     assert told.text == (

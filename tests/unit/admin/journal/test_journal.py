@@ -52,7 +52,7 @@ def told(
     return [each.state for each in found]
 
 
-def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
+def test_new_leader_does_not_journal_states_that_are_already_normal() -> None:
     """What is as ever is told once it has changed, and each state once."""
     news = JournalChangeDetector(())
     assert told(news, KIND_MEMBER, [UP]) == []
@@ -62,7 +62,7 @@ def test_a_new_leader_journals_only_abnormal_states_and_later_changes() -> None:
     assert told(news, KIND_MEMBER, [UP, replace(UP, subject="n3")], 3) == ["up", "up"]
 
 
-def test_new_leader_journals_state_changes_missed_during_the_election_without_duplicates() -> None:
+def test_new_leader_journals_each_state_change_missed_during_the_election_once() -> None:
     """It repeats nothing, and tells what changed when nobody led."""
     lines = build_journal_lines([DOWN, WARNED], 0, 100.0)
     news = JournalChangeDetector(lines)
@@ -189,7 +189,7 @@ def test_journal_entries_for_a_flapping_member_are_rate_limited() -> None:
     assert sum(len(told(news, KIND_LEADER, [each], 0)) for each in leaders) == len(leaders) - 1
 
 
-def test_first_binlog_file_is_not_journaled_as_a_purge() -> None:
+def test_creating_the_first_binlog_is_not_journaled_as_a_purge() -> None:
     """A new cluster has no files at first, and nothing was purged when it gets one."""
     news = JournalChangeDetector(())
     first = JournalObservation(kind=KIND_PURGE, subject="", state="binlog.1", text="")

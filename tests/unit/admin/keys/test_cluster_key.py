@@ -213,7 +213,7 @@ async def test_wrong_cluster_key_raises_once_the_raft_log_replay_has_finished(
         await rebuilding.step()
 
 
-def test_ca_generation_number_is_not_carried_over_from_a_replaced_cluster_key() -> None:
+def test_ca_generation_resets_when_the_cluster_key_is_replaced() -> None:
     former, present = ClusterSecret.generate(), ClusterSecret.generate()
     for announced in (former.announce(), present.announce_as_replacement(former, handed=False)):
         announced.generation = 3

@@ -120,7 +120,7 @@ async def with_created_key(directory: Path) -> Rig:
 
 
 @pytest.mark.parametrize("change", ["revoke", "rotate_authority"])
-async def test_ca_rotation_and_revocation_wait_for_a_new_clusters_first_key(
+async def test_ca_rotation_and_revocation_wait_until_the_cluster_key_exists(
     tmp_path: Path, nursery, change: str
 ) -> None:
     """Its first leader takes requests before it has announced one."""
@@ -435,7 +435,7 @@ async def test_key_rotation_is_refused_while_a_member_runs_an_older_version(tmp_
         await rig.leader.rotation.rotate_key(RotateKey())
 
 
-async def test_old_cluster_key_is_not_trusted_for_client_certificates_if_none_were_issued(
+async def test_key_rotation_stops_trusting_the_old_ca_if_it_issued_no_client_certificates(
     tmp_path: Path,
 ) -> None:
     """Otherwise a copy of it would be as good as an administrator's password."""

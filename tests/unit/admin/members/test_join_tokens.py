@@ -124,7 +124,7 @@ async def test_new_member_reusing_a_removed_members_name_can_fetch_the_cluster_k
 
 
 @pytest.mark.parametrize(("token_says", "node_says"), [(True, False), (False, True)])
-async def test_joining_node_stays_a_learner_if_the_token_or_the_node_requests_it(
+async def test_joining_node_stays_a_learner_if_either_the_token_or_the_node_asks_for_it(
     pair: Pair, token_says: bool, node_says: bool
 ) -> None:
     """Either the token or the node says so."""

@@ -15,7 +15,7 @@ URL, ADMIN_URL = "http://127.0.0.1:5004", "http://127.0.0.1:6004"
 
 @pytest.mark.parametrize("votes", [False, True])
 @pytest.mark.parametrize("was_added", [False, True])
-async def test_retried_member_replace_keeps_role_admin_url_and_listener(votes, was_added):
+async def test_retried_member_replacement_keeps_the_role_admin_url_and_listener(votes, was_added):
     shared = Pair().shared
     node = shared.nodes[shared.leader_id]
     node.peers = SimpleNamespace(active=set, was_heard=lambda _: False)

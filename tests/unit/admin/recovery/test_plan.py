@@ -92,7 +92,7 @@ async def test_recovery_plan_accepts_a_backup_given_by_binlog_file_and_position(
     assert plan["backup_file_time"]
 
 
-def test_a_backup_binlog_position_causes_a_warning_and_is_checked_against_file_times(
+def test_backup_given_by_binlog_position_warns_and_is_checked_against_binlog_times(
     api: RunningApi, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """A replica has files of the same names. The source's here is of 1970."""
@@ -109,7 +109,7 @@ def test_a_backup_binlog_position_causes_a_warning_and_is_checked_against_file_t
 
 
 @pytest.mark.parametrize("path", ["/recovery/plan", "/recoveries"])
-async def test_recovery_target_time_is_certain_only_if_the_receiver_has_read_past_it(
+async def test_recovery_target_time_is_final_only_once_the_relay_has_received_later_events(
     path: str,
 ) -> None:
     """The last transaction is of 00:17:15; there may have been more in that second."""
@@ -129,7 +129,7 @@ async def test_recovery_target_time_is_certain_only_if_the_receiver_has_read_pas
     assert await certain("00:19:59") == (True, None)
 
 
-async def test_recovery_plan_for_a_very_recent_time_waits_for_a_source_heartbeat(
+async def test_recovery_to_a_very_recent_time_waits_for_a_source_heartbeat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An idle source says every few seconds that it has nothing more."""
@@ -303,7 +303,7 @@ def test_recover_plan_prints_the_time_up_to_which_the_log_is_complete(
         ("a:1-4", "", "a:1-4,b:11-12"),
     ],
 )
-async def test_what_was_given_up_is_in_the_end_only_if_the_backup_has_it(
+async def test_recovery_target_includes_discarded_gtids_only_if_the_backup_has_them(
     backup: str, given_up: str, end: str
 ) -> None:
     pair = Pair()
@@ -355,7 +355,7 @@ async def test_recovery_plan_warns_about_transactions_that_a_later_source_never_
             node.close()
 
 
-async def test_skipped_gtid_warning_for_old_backups_persists_after_failback() -> None:
+async def test_recovery_plan_warns_of_skipped_gtids_in_old_backups_even_after_failback() -> None:
     node = with_skipped(is_noted=False)
     session = session_command(epoch=3).receiver_session
     session.source_address = "a:3306"

@@ -155,7 +155,7 @@ async def test_change_source_preserves_every_omitted_setting(
     assert found == config
 
 
-def test_the_list_of_preserved_source_settings_covers_every_field() -> None:
+def test_every_source_setting_is_listed_as_preserved_by_change_source() -> None:
     """So that one that is new is not forgotten by a change of another."""
     assert set(SourceConfig.DESCRIPTOR.fields_by_name) == {
         *("addresses", "compression", "flavor", "mode", "password", "semi_sync", "server_id"),
@@ -471,7 +471,7 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
     assert set(rig.state.users) == {"a", "b", "c"}
 
 
-async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
+async def test_new_user_gets_a_caching_sha2_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
     """Then it needs no full login first. An older leader makes the user without."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
     assert user_from_stored_record(rig.state.users["ann"]).fast_digest is not None
@@ -489,7 +489,7 @@ async def test_a_new_user_gets_a_fast_auth_digest_only_if_the_leader_supports_it
     assert user_from_stored_record(rig.state.users["bea"]).fast_digest is None
 
 
-async def test_if_exists_and_if_not_exists_skip_inapplicable_users_and_report_their_names(
+async def test_if_exists_and_if_not_exists_skip_users_and_report_the_skipped_names(
     rig: Rig,
 ) -> None:
     """IF EXISTS and IF NOT EXISTS do the rest, and name who was left out."""

@@ -74,9 +74,7 @@ async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> N
     assert pair.shared.state.users == before
 
 
-async def test_table_filter_and_query_account_survive_grants_config_users_and_key_rotation() -> (
-    None
-):
+async def test_users_table_filter_and_query_account_survive_grants_and_key_rotation() -> None:
     pair, _ = await with_cdc()
     state, new = pair.shared.state, ClusterSecret.generate()
     cdc = user_from_stored_record(state.users["cdc"])
@@ -126,7 +124,7 @@ async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_supp
     assert not pair.shared.state.users
 
 
-async def test_password_typed_as_user_colon_password_is_never_stored_or_echoed() -> None:
+async def test_password_mistakenly_typed_in_the_user_name_is_never_stored_or_echoed() -> None:
     pair, browser = await with_cdc()
     typed, source = f"reader:{SECRET}", {"mysql_addr": "source.invalid:3306"}
     replies = []

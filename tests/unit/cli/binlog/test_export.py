@@ -202,7 +202,7 @@ def test_a_file_name_that_escapes_the_export_directory_is_refused(
         ({"first": "binlog.000003", "gtids": GtidSet.parse(f"{UUID}:10-11")}, []),
     ],
 )
-def test_files_to_export_are_selected_by_name_by_gtids_or_by_both(
+def test_export_selects_binlogs_by_name_gtid_set_or_both(
     options: dict[str, object], numbers: list[int]
 ) -> None:
     """By name, by transactions, or both."""

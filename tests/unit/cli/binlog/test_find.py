@@ -95,7 +95,7 @@ def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
     assert capsys.readouterr().err == f"{why[:-1]}; {gtids('a:1')} is older than log and archive\n"
 
 
-def test_an_empty_result_explains_which_changes_the_binlog_does_not_record(
+def test_empty_find_result_explains_which_changes_binlogs_do_not_record(
     log: RelayNode, capsys: Captured
 ) -> None:
     assert invoke(["binlog", "find", "--statement", "delete from orders"]) == 0

@@ -64,7 +64,7 @@ def test_damaged_json_is_an_error(data):
         (2816, "utf-16-be"),
     ],
 )
-def test_character_sets_of_both_kinds_of_server(collation, codec):
+def test_mysql_and_mariadb_collations_map_to_python_codecs(collation, codec):
     assert charsets.codec_for_collation(collation) == codec
 
 

@@ -112,7 +112,7 @@ def test_a_refused_ca_issue_leaves_no_certificate_file(
     assert not file.exists()
 
 
-def test_issued_name_is_tracked_until_its_longest_lived_certificate_expires(
+def test_client_certificate_name_is_tracked_until_its_last_certificate_expires(
     api: RunningApi, tmp_path: Path
 ) -> None:
     """Otherwise it could not be revoked, and a rotation would end it without a word."""

@@ -56,7 +56,7 @@ def test_a_member_can_be_stopped_only_if_an_up_to_date_majority_remains() -> Non
     assert set(reasons(*five).values()) == {""}
 
 
-def test_a_member_lags_if_it_lacks_entries_that_others_had_at_the_previous_poll() -> None:
+def test_member_counts_as_lagging_if_it_lacks_entries_from_the_previous_poll() -> None:
     """One entry may be too much, and many thousands may be just the present load."""
     before = [LEADER, member("n2", applied=INDEX - 9000), member("n3", applied=INDEX - 2)]
     now = [

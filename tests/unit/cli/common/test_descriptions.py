@@ -14,7 +14,7 @@ from kingbus.cli.common.descriptions import source_fields
         ("connecting", "commits at the source may wait"),
     ],
 )
-def test_the_description_of_inactive_semi_sync_depends_on_the_receiver_status(
+def test_status_explains_inactive_semi_sync_according_to_the_receiver_state(
     status: str, said: str
 ) -> None:
     """Only a running receiver knows that the source does not wait for it."""

@@ -105,7 +105,7 @@ def test_write_request_goes_to_the_first_reachable_member(monkeypatch: pytest.Mo
 @pytest.mark.parametrize(
     ("stored", "reported"), [("staging", "production"), ("staging", ""), ("", "production")]
 )
-def test_a_fallback_node_is_used_only_if_it_proves_that_it_is_in_the_same_cluster(
+def test_client_falls_back_only_to_nodes_verified_to_be_in_the_same_cluster(
     stored: str, reported: str
 ) -> None:
     with (
@@ -137,7 +137,7 @@ def test_client_sends_no_request_to_a_member_url_that_belongs_to_another_cluster
     assert received == []
 
 
-def test_cluster_identity_of_older_members_is_matched_by_ca_fingerprint() -> None:
+def test_client_identifies_the_cluster_of_an_older_member_by_ca_fingerprint() -> None:
     stored = ClusterIdentity(drawn="staging", fingerprint="a")
     assert stored.matches(ClusterIdentity(fingerprint="a"))
     assert stored.matches(ClusterIdentity(fingerprint="b")) is None
@@ -169,7 +169,7 @@ def test_client_skips_a_member_that_is_catching_up() -> None:
     assert (at_new, received) == ([], ["POST"])
 
 
-def test_member_that_is_catching_up_is_used_if_named_explicitly_or_the_only_one_up() -> None:
+def test_client_uses_a_lagging_member_only_if_it_is_named_or_the_only_one_up() -> None:
     """The login does not take over its old list of members."""
     with member(unready=CATCHING_UP) as (new, received), silent(hangs=False) as down:
         for admin in log_in(new, down), new:
@@ -178,7 +178,7 @@ def test_member_that_is_catching_up_is_used_if_named_explicitly_or_the_only_one_
     assert received == ["POST", "POST"]
 
 
-def test_guard_switches_away_from_a_member_that_is_catching_up() -> None:
+def test_guard_switches_away_from_a_lagging_cluster_member() -> None:
     with member() as (up, _), member(up, unready=CATCHING_UP) as (new, _), ExitStack() as stack:
         asked = ClusterConnection(stack, new, None)
         assert asked.switch_member()
@@ -201,7 +201,7 @@ def test_client_falls_back_to_a_member_that_joined_after_the_login() -> None:
     assert received == ["POST"]
 
 
-def test_node_joining_from_this_machine_is_added_to_the_saved_login() -> None:
+def test_newly_joined_local_node_is_added_to_the_saved_cli_login() -> None:
     with silent(hangs=False) as first, member() as (joined, received):
         admin = log_in(first)
         logins.add_member_url_to_login(first, joined)
@@ -218,7 +218,7 @@ def test_the_error_names_all_members_if_none_answers() -> None:
         change(log_in(one, two))
 
 
-def test_fallback_urls_exclude_plain_http_and_loopback_for_a_remote_https_login() -> None:
+def test_remote_https_login_never_falls_back_to_http_or_loopback_urls() -> None:
     """No member without TLS, and not this machine for a remote member's default URL."""
     urls = ("https://a:1", "http://b:1", "https://127.0.0.1:9595", "https://c:1")
     assert Login(urls=urls).fallback_urls(urls[0]) == ("https://c:1",)

@@ -172,7 +172,7 @@ def test_doctor_gives_the_expected_findings_and_exit_code_for_each_fault(
     ("serving", "lag", "found"),
     [(False, 0, ["reserve-short"]), (False, 600, []), (False, None, []), (True, 0, [])],
 )
-def test_doctor_warns_of_two_hour_binlog_retention_unless_the_archive_serves_older_files(
+def test_doctor_warns_about_short_binlog_retention_unless_an_archive_is_available(
     healthy: Facts, serving: bool, lag: int | None, found: list[str]
 ) -> None:
     """It matters unless the archive has what is older, or the relay does not follow the source."""
@@ -320,7 +320,7 @@ def test_disk_write_latency_is_the_99th_percentile_since_the_first_sample(
     assert compute_p99_write_seconds(list(looks(*counts))) == seconds
 
 
-def test_doctor_names_the_member_with_the_smallest_reserve_data_size(healthy: Facts) -> None:
+def test_doctor_names_the_member_with_the_smallest_disk_quota(healthy: Facts) -> None:
     """The others never hold more than that, so their disks need not fit their own."""
     facts = copy.deepcopy(healthy)
     archive(serving=False)(facts)
@@ -387,7 +387,7 @@ def test_the_suggested_listener_address_is_derived_from_the_other_members(
     assert f" --addr {address} " in found.action
 
 
-def test_doctor_reports_missing_listeners_only_if_disconnected_replicas_are_known(
+def test_doctor_reports_a_missing_listener_only_if_replicas_are_disconnected(
     healthy: Facts,
 ) -> None:
     facts = copy.deepcopy(healthy)

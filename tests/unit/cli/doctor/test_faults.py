@@ -77,7 +77,7 @@ FAULTS: dict[str, Fault] = {
 }
 
 
-def test_all_faults_are_in_the_manual() -> None:
+def test_every_fault_that_doctor_detects_is_documented() -> None:
     assert rows().keys() == FAULTS.keys()
 
 

@@ -94,7 +94,7 @@ def test_a_connected_member_that_does_not_answer_is_reported_as_degraded(
     assert checked(capsys) == (1, "DEGRADED no answer from n1")
 
 
-def test_without_a_leader_only_the_missing_leader_is_reported_and_not_the_source(
+def test_doctor_reports_a_missing_leader_without_blaming_the_source(
     api: RunningApi, capsys: Captured
 ) -> None:
     """The cause is named once."""

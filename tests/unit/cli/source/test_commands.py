@@ -68,7 +68,7 @@ def test_source_set_rejects_incomplete_settings_and_names_the_missing_option(
     assert api.pair.shared.state.source_config is None
 
 
-def test_an_older_member_accepts_a_complete_source_config_but_no_partial_update(
+def test_source_set_on_an_older_member_requires_the_complete_config(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured
 ) -> None:
     """As its own command did. What changes a part of it has to wait for the upgrade."""
@@ -82,7 +82,7 @@ def test_an_older_member_accepts_a_complete_source_config_but_no_partial_update(
         assert "PATCH is not allowed" in capsys.readouterr().err
 
 
-def test_source_set_stores_the_follow_option(api: RunningApi) -> None:
+def test_source_set_stores_the_group_replication_role_to_follow(api: RunningApi) -> None:
     """The default as nothing, which members of older versions accept."""
     assert invoke([*FIRST, "--follow", "secondary"]) == 0
     assert invoke([*SET, "--follow", "leader"]) == 1

@@ -104,7 +104,7 @@ def test_failover_waits_while_the_old_source_has_unfetched_transactions(
     assert first(api) == "h:1"
 
 
-def test_failover_command_stores_accept_unproven_and_validates_accept_errant(
+def test_failover_command_passes_the_accept_unproven_and_accept_errant_options(
     api: RunningApi,
 ) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
@@ -128,7 +128,7 @@ def test_unreachable_candidate_is_listed_with_the_reason(api: RunningApi, capsys
     assert shown[2] == "h:2: Access denied"
 
 
-def test_candidates_compares_only_the_server_given_by_the_to_option(api: RunningApi) -> None:
+def test_source_candidates_with_the_to_option_checks_only_that_server(api: RunningApi) -> None:
     """Only one that is named can be trusted with the password."""
     assert invoke(["source", "candidates", "--to", "h:3", "--send-password"]) == 0
     assert api.pair.n1.receiver.comparison.asked == [["h:3"]]
@@ -159,7 +159,7 @@ def test_failover_hook_runs_only_after_the_source_has_changed(
 
 
 @pytest.mark.process
-def test_failover_hook_does_not_run_until_the_relay_pulls_from_the_new_source(
+def test_failover_hook_waits_until_the_relay_replicates_from_the_new_source(
     api: RunningApi, capfd: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
@@ -186,7 +186,7 @@ def test_failover_with_incomplete_promotion_options_exits_with_a_usage_error(
     ("is_replica", "status", "runs", "code"), [(False, 0, 1, 0), (True, 0, 0, 0), (False, 7, 1, 1)]
 )
 @pytest.mark.process
-def test_attach_command_runs_once_for_a_candidate_that_is_not_replicating(
+def test_failover_runs_the_attach_hook_once_for_a_candidate_that_is_not_replicating(
     api: RunningApi, capfd: Captured, is_replica: bool, status: int, runs: int, code: int
 ) -> None:
     late = replace(behind(60), is_replica=is_replica)

@@ -103,7 +103,7 @@ async def test_changed_password_file_does_not_override_a_password_set_later_by_c
     assert (node.directory.path / PASSWORD_DIGESTS_FILE).stat().st_mode & 0o777 == 0o600
 
 
-async def test_a_password_file_seen_for_the_first_time_does_not_override_the_stored_password(
+async def test_newly_configured_password_file_does_not_override_the_stored_password(
     node: Node,
 ) -> None:
     """Nobody knows which is newer. Arguments that were typed for this start count."""
@@ -119,7 +119,7 @@ async def test_a_password_file_seen_for_the_first_time_does_not_override_the_sto
     assert node.log.text == "argument"
 
 
-async def test_rejected_new_source_password_is_not_retried_while_the_stored_password_works(
+async def test_rejected_new_source_password_is_not_retried_while_the_old_one_works(
     node: Node, autojump_clock: object
 ) -> None:
     """It is not tried again while the stored one works, because servers lock users."""
@@ -138,7 +138,7 @@ async def test_rejected_new_source_password_is_not_retried_while_the_stored_pass
     assert node.log.text == "new"
 
 
-async def test_password_set_by_command_cancels_retries_of_a_rejected_password_file(
+async def test_setting_a_password_by_command_stops_retries_of_a_rejected_password_file(
     node: Node, autojump_clock: object
 ) -> None:
     """It is the later one."""
@@ -162,7 +162,7 @@ async def test_password_change_is_retried_after_failing_for_lack_of_a_leader(nod
     assert node.log.text == "new"
 
 
-async def test_the_password_state_of_a_removed_channel_is_forgotten(node: Node) -> None:
+async def test_removing_a_channel_clears_its_password_file_tracking(node: Node) -> None:
     """Also on disk, and nothing else."""
     memory = PasswordDigestStore(node.directory)
     for name in ("source", "channels.one.source", "channels.one.server", "channels.one-b.source"):

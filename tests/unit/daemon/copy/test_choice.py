@@ -49,7 +49,7 @@ def test_donor_choice_prefers_the_nearest_eligible_member_even_if_it_is_the_lead
 
 
 @pytest.mark.parametrize("to_leader", [0.001, 0.029, 0.149, 0.16])
-def test_donor_choice_prefers_a_slightly_more_distant_follower_over_the_leader(
+def test_log_copy_prefers_a_slightly_more_distant_follower_to_the_leader(
     to_leader: float,
 ) -> None:
     peers = {1: DonorStatus(applied=1000, leads=True), 2: DonorStatus(applied=1000)}

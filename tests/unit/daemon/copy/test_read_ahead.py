@@ -81,7 +81,7 @@ class LinkedFiles:
         pytest.param(NEAR, calls.QUIET, IDLE_DONOR_READS_IN_FLIGHT_MIN, id="near, without commits"),
     ],
 )
-async def test_read_ahead_depth_depends_on_round_trip_time_and_commit_activity(
+async def test_log_copy_prefetch_depth_depends_on_round_trip_time_and_commit_activity(
     autojump_clock: MockClock, round_trip: float, state: bytes, expected: int
 ) -> None:
     donor = LinkedFiles(round_trip)
@@ -119,7 +119,7 @@ async def test_reads_on_a_low_bandwidth_link_do_not_time_out(
 @pytest.mark.parametrize(
     ("state", "allowed"), [(calls.BUSY, 5), (calls.QUIET, READS_IN_FLIGHT_MAX)]
 )
-async def test_read_ahead_is_throttled_on_a_slow_link_to_protect_semi_sync_commits(
+async def test_log_copy_is_throttled_on_a_slow_link_to_protect_semi_sync_commits(
     autojump_clock: MockClock, state: bytes, allowed: int
 ) -> None:
     donor = LinkedFiles(FAR)
@@ -128,7 +128,7 @@ async def test_read_ahead_is_throttled_on_a_slow_link_to_protect_semi_sync_commi
     assert allowed - 1 <= donor.most_in_flight <= allowed
 
 
-async def test_read_ahead_stops_at_its_buffer_limit_when_the_consumer_stalls(
+async def test_log_copy_prefetch_stops_at_its_buffer_limit_when_the_consumer_stalls(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(FAR)
@@ -150,7 +150,7 @@ async def test_replanning_a_file_copy_discards_its_prefetched_data(
             assert await reads.wait_for_next_bytes() == donor.files["file-0"]
 
 
-async def test_read_ahead_returns_earlier_data_before_raising_a_later_error(
+async def test_log_copy_prefetch_returns_buffered_data_before_raising_a_later_error(
     autojump_clock: MockClock,
 ) -> None:
     donor = LinkedFiles(FAR, size=CHUNK_BYTES)

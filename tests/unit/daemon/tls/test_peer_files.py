@@ -104,7 +104,7 @@ async def test_peer_certificate_with_a_wrong_host_or_untrusted_ca_is_refused(tmp
         assert (await b.transport.call(a.id, "echo")).status == 200
 
 
-async def test_valid_host_certificate_alone_does_not_prove_cluster_membership(tmp_path):
+async def test_valid_host_certificate_alone_does_not_authenticate_a_cluster_member(tmp_path):
     """Other servers of that host may have one, too. Who is dialled proves which member it is."""
     files = {name: files_of(tmp_path / name) for name in "ab"}
     async with members(files=files, a=KEY, b=KEY) as (_, a, b):
@@ -120,7 +120,7 @@ async def test_valid_host_certificate_alone_does_not_prove_cluster_membership(tm
             await a.transport.call(b.id, "echo")
 
 
-async def test_removed_member_is_told_of_its_removal_when_using_custom_certificates(tmp_path):
+async def test_removed_member_is_notified_of_its_removal_when_using_custom_certificates(tmp_path):
     files = {name: files_of(tmp_path / name) for name in "ab"}
     async with members(files=files, a=KEY, b=KEY) as (cluster, a, b):
         await a.require()
@@ -132,7 +132,7 @@ async def test_removed_member_is_told_of_its_removal_when_using_custom_certifica
 
 
 @pytest.mark.parametrize("shown", ["no certificate", "a client's", "a member's"])
-async def test_proof_of_cluster_membership_is_sent_only_to_peers_with_a_member_certificate(
+async def test_cluster_membership_proof_is_sent_only_to_peers_with_a_member_certificate(
     tmp_path, shown
 ):
     """Whoever else had it could pose as the member with the files' key."""

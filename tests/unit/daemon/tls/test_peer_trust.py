@@ -83,7 +83,7 @@ async def test_certificates_are_not_required_while_a_member_runs_an_older_versio
     assert (log.trust.is_required, len(log.trust.members_lacking_certificates())) == (False, 3)
 
 
-def test_member_advertises_tls_support_even_while_other_members_have_no_certificate():
+def test_member_advertises_tls_support_before_its_peers_have_certificates():
     log = Log()
     log.announce(IDS[0], peer_tls=True)
     assert log.trust.should_announce_tls(IDS[0])
@@ -91,7 +91,7 @@ def test_member_advertises_tls_support_even_while_other_members_have_no_certific
     assert set(log.trust.newcomers()) == set(IDS[1:])
 
 
-def test_only_members_never_seen_before_may_fetch_the_cluster_key_without_a_certificate():
+def test_only_new_members_may_fetch_the_cluster_key_without_a_certificate():
     """Whatever the log says here: it may be that of a snapshot, or this member's own is missing."""
     log = Log()
     log.heard = {IDS[0]}

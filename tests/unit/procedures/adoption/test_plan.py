@@ -67,11 +67,11 @@ def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **f
         (channel(MIDDLE), Origin.UNKNOWN),
     ],
 )
-def test_replica_channels_upstream_is_identified_by_gtids_not_by_address(found, origin):
+def test_replica_upstream_server_is_identified_by_gtids_and_not_by_address(found, origin):
     assert found.origin is origin
 
 
-def test_replica_channel_with_unknown_upstream_blocks_only_adding_a_new_channel():
+def test_replication_channel_with_an_unknown_source_only_blocks_adding_a_channel():
     leftover = channel("", name="old", receives="No", applies=False)
     with pytest.raises(KingbusError, match="may or may not bring"):
         planned(leftover)
@@ -82,7 +82,7 @@ def test_adoption_adds_a_named_channel_if_the_default_channel_uses_another_sourc
     assert planned(channel(OTHER, f"{OTHER}:1-3")).name == "kingbus"
 
 
-def test_adoption_removes_a_duplicate_channel_unless_its_delay_filters_or_gtids_differ():
+def test_adoption_removes_a_duplicate_replication_channel_only_if_it_is_equivalent():
     relayed, old = channel(RELAY, name="kingbus"), channel(MIDDLE, f"{SOURCE}:1-20")
     assert planned(relayed, old).duplicates == [old]
     with pytest.raises(KingbusError, match="differ in delay or filters"):
@@ -105,7 +105,7 @@ def test_adoption_refuses_a_replica_whose_source_has_diverged_from_the_relays():
         planned(shard, applied=10, wish=replace(WISH, is_failover_candidate=False))
 
 
-def test_adoption_keeps_a_delayed_replicas_relay_logs_if_the_relay_purged_those_gtids():
+def test_adoption_keeps_a_delayed_replicas_relay_logs_if_their_gtids_were_purged():
     delayed = channel(RELAY, f"{SOURCE}:1-20", delay=3600)
     assert AttachStep.POINT not in planned(delayed, applied=5, purged=10).changes
     with pytest.raises(KingbusError, match="cannot send"):
@@ -119,7 +119,7 @@ def test_working_replica_is_not_repointed_to_a_relay_with_a_stopped_receiver():
     assert AttachStep.POINT in planned(stranded, relay={"status": "connecting"}).changes
 
 
-def test_adoption_waits_for_a_replica_lacking_purged_gtids_but_fails_a_restored_backup():
+def test_adoption_waits_for_a_replica_lacking_purged_gtids_unless_it_is_from_a_backup():
     with pytest.raises(TemporaryObstacleError, match=f"{SOURCE}:6-10"):
         planned(channel(SOURCE), applied=5, purged=10)
     with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):
@@ -137,7 +137,7 @@ def test_adoption_keeps_the_replicas_replication_user_unless_its_login_is_refuse
     assert not planned(refused).keeps_replication_user
 
 
-def test_old_source_is_adopted_by_rejoin_only_if_it_has_no_errant_transactions():
+def test_old_source_can_rejoin_as_a_replica_only_without_errant_transactions():
     former = {"retired": frozenset({OWN})}
     assert AttachStep.REJOIN in planned(relay=former).changes
     with pytest.raises(OwnTransactionsError):
@@ -161,7 +161,7 @@ def user(name: str, channel: str = "", **fields):
         ("", [user("replica_2", tables=["shop.*"])], "replica_2_e3b0c442"),
     ],
 )
-def test_a_created_user_never_takes_over_another_channels_account(channel, users, name):
+def test_adoption_never_reuses_the_account_of_another_replication_channel(channel, users, name):
     assert (
         relay_users.choose_replication_user_name(relay_users.REPLICA_USER_PREFIX, 2, channel, users)
         == name

@@ -40,7 +40,7 @@ def view(reach="lost", *, state="", candidate="b:1", obstacle="", since=None, re
     }
 
 
-def test_guard_promotes_an_eligible_candidate_only_if_the_dead_source_had_safe_commits():
+def test_guard_fails_over_only_if_the_dead_sources_commits_were_protected_by_semi_sync():
     """And then it does, unless another promotion has to be called off first."""
     for reach, state, begun, obstacle, since, standings, failed in itertools.product(
         ("heard", "reached", "lost", "unknown"),
@@ -120,7 +120,7 @@ def test_the_guard_reports_in_advance_why_a_failover_would_not_work(now, standin
     assert not ready and words in why
 
 
-def test_patient_guard_waits_for_an_unreachable_source_unless_the_source_lost_commits():
+def test_guard_in_patient_mode_waits_for_an_unreachable_source_unless_it_lost_commits():
     assert decide_failover(view(), [FIT], cool_down=0, is_patient=True).action is GuardAction.WATCH
     rolled_back = view() | {"lost_commits": "lacks commits"}
     assert (
@@ -221,7 +221,7 @@ def test_guard_makes_the_source_writable_unless_an_operator_may_have_set_read_on
     assert tended({}, source, {"semi_sync": ON} | facts) is wanted
 
 
-def test_guard_promotes_a_lagging_candidate_but_does_not_report_it_as_ready():
+def test_guard_can_promote_a_lagging_candidate_but_reports_failover_as_not_ready():
     slow = replace(BEHIND, seconds_behind=300)
     assert decide_failover(view(), [slow], cool_down=0) == Action(GuardAction.PROMOTE, "c:1")
     assert assess_failover_readiness(view("heard"), [slow], cool_down=0)[0] == ""
@@ -277,7 +277,7 @@ def test_guard_repoints_a_replica_that_cannot_connect_to_its_only_relay_node(
     assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted
 
 
-def test_replica_repointing_cycles_through_live_nodes_and_never_bypasses_a_proxy():
+def test_guard_repoints_replicas_to_live_nodes_in_turn_and_never_bypasses_a_proxy():
     sources = {"nodes": [{"host": host, "port": 1, "up": host != "b"} for host in "abcd"]}
     assert [choose_next_relay_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
     assert choose_next_relay_node(sources, "proxy:1") is None

@@ -25,7 +25,7 @@ UNPROTECTED = replace(PROTECTED, semi_sync=SemiSync(word="source", settings={"en
 KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
 
 
-def test_announced_semi_sync_shutdown_marks_commits_unsafe_before_it_takes_effect():
+def test_commits_are_marked_unsafe_as_soon_as_disabling_semi_sync_is_announced():
     seen = KNOWN.after_poll(PROTECTED, 101, has_notice=True).after_connection_refused(102)
     assert seen.unsafe_commits_reason(200, seconds_since_outage=5000) == SEMI_SYNC_SEEN_OFF_REASON
 
@@ -39,7 +39,7 @@ def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
     assert KNOWN.after_poll(restarted, 101, has_notice=False).unsafe_commits_reason(101, 0) == ""
 
 
-def test_source_monitored_until_it_died_can_still_be_failed_over_minutes_later():
+def test_failover_is_still_allowed_minutes_after_a_monitored_source_died():
     testimony = KNOWN
     for now in range(101, 400):
         testimony = testimony.after_connection_refused(now)
@@ -55,7 +55,7 @@ def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage
     )
 
 
-def test_monitoring_gap_is_safe_only_if_the_semi_sync_source_did_not_restart():
+def test_gap_in_monitoring_is_safe_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
     assert KNOWN.after_poll(PROTECTED, 399, has_notice=False).unsafe_commits_reason(400, 0) == ""
     assert (
@@ -64,7 +64,7 @@ def test_monitoring_gap_is_safe_only_if_the_semi_sync_source_did_not_restart():
     )
 
 
-def test_evidence_of_semi_sync_being_off_survives_guard_restart_until_the_relay_has_it(tmp_path):
+def test_guard_remembers_that_semi_sync_was_off_until_the_relay_has_recorded_it(tmp_path):
     before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
     before.update_evidence("a:1", lambda each: each.after_poll(UNPROTECTED, 101, has_notice=False))
     before.save()

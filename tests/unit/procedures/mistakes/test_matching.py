@@ -74,13 +74,13 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
         ("ADD IF NOT EXISTS b INT; ADD IF NOT EXISTS x INT", (0, 1, 2, 3, 4)),
     ],
 )
-def test_column_positions_are_mapped_through_alter_table(
+def test_undo_maps_column_positions_across_alter_table(
     script: str, places: tuple[int | None, ...], has_create: bool
 ) -> None:
     assert mapped(script, has_create=has_create).places == places
 
 
-def test_ambiguous_column_reordering_is_resolved_only_with_the_create_table_statement() -> None:
+def test_undo_needs_create_table_to_resolve_an_ambiguous_column_reordering() -> None:
     script = "MODIFY v TEXT FIRST; MODIFY b BIGINT"
     with pytest.raises(TableAlteredError, match="where column v stood"):
         mapped(script)
@@ -88,7 +88,7 @@ def test_ambiguous_column_reordering_is_resolved_only_with_the_create_table_stat
 
 
 @pytest.mark.parametrize("script", ["DROP a", "MODIFY b INT FIRST"])
-def test_mapping_adjacent_columns_of_equal_type_needs_the_create_table_statement(
+def test_undo_needs_create_table_to_tell_adjacent_columns_of_equal_type_apart(
     script: str,
 ) -> None:
     with pytest.raises(TableAlteredError, match=r"where column . stood"):
@@ -113,7 +113,7 @@ def test_the_error_for_an_ambiguous_alter_table_names_the_column(script: str, re
         mapped(script, has_create=True)
 
 
-def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown() -> None:
+def test_undo_lists_column_attributes_missing_from_the_binlog_as_unknown() -> None:
     script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
     blind, informed = mapped(script), mapped(script, has_create=True)
     unknown = {
@@ -137,7 +137,7 @@ def test_column_attributes_that_are_missing_from_the_log_are_listed_as_unknown()
         ("MODIFY e ENUM('x','y','z')", ["NULL", "0"], ["1", "2"]),
     ],
 )
-def test_unknown_old_column_definition_affects_only_values_that_could_be_misread(
+def test_undo_flags_only_ambiguous_values_when_the_old_column_definition_is_unknown(
     script, certain, ambiguous
 ) -> None:
     (unknown,) = mapped(script).unknown_definitions

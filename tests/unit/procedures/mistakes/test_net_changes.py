@@ -23,7 +23,9 @@ KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 
 @seed(1)
 @given(st.lists(st.tuples(KEYS, KEYS, st.sampled_from("ab")), max_size=30))
-def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
+def test_undoing_any_sequence_of_row_changes_restores_the_original_table(
+    moves: list[tuple[str, str, str]],
+) -> None:
     original = {key: [key, "a"] for key in "12"}
     table = dict(original)
     steps: list[RowImagePair] = []
@@ -105,7 +107,7 @@ def test_rows_inserted_later_are_counted_without_blocking_the_undo() -> None:
     assert (new.count, new.first) == (2, [["6"]])
 
 
-def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> None:
+def test_undo_classifies_an_already_restored_row_of_a_keyless_table_as_rewritten() -> None:
     changes = net_changes_without_key(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [
         LaterRowOutcome.REWRITTEN,
@@ -114,7 +116,7 @@ def test_keyless_row_that_was_already_undone_is_classified_as_rewritten() -> Non
     ]
 
 
-def test_undo_tracks_a_new_row_that_reuses_a_deleted_rows_key_as_a_separate_row() -> None:
+def test_undo_treats_a_new_row_reusing_a_deleted_key_as_a_separate_row() -> None:
     first, second = KeyedRowTracker([0]).iter_net_changes(history(">4a 4a~ ~4z 4z>"))
     assert first.has_interleaved_change
     assert second == NetRowChange(["4", "z"], [])

@@ -167,7 +167,9 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), holds_gl
         (StepKind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
     ],
 )
-def test_the_next_step(kind: StepKind, given_: PromotionObservations) -> None:
+def test_next_promotion_step_is_chosen_from_server_and_relay_state(
+    kind: StepKind, given_: PromotionObservations
+) -> None:
     assert next_promotion_step(given_).kind is kind
 
 
@@ -208,7 +210,9 @@ def test_the_next_step(kind: StepKind, given_: PromotionObservations) -> None:
         ),
     ],
 )
-def test_refusals(text: str, given_: PromotionObservations) -> None:
+def test_unsafe_promotion_raises_an_error_with_the_reason(
+    text: str, given_: PromotionObservations
+) -> None:
     with pytest.raises(PromotionError, match=text):
         next_promotion_step(given_)
 
@@ -245,7 +249,9 @@ _LINKS = st.builds(
         done=st.sampled_from([frozenset(), SWITCHED]),
     )
 )
-def test_nothing_is_given_up_too_early(now: PromotionObservations) -> None:
+def test_promotion_steps_are_chosen_only_when_their_preconditions_hold(
+    now: PromotionObservations,
+) -> None:
     try:
         step = next_promotion_step(now)
     except PromotionError:
@@ -266,7 +272,7 @@ def test_nothing_is_given_up_too_early(now: PromotionObservations) -> None:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
-def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_it_has() -> None:
+def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_exist() -> None:
     two = {"wait_for_replica_count": "2"}
     own = replace(OFF, settings={"wait_for_replica_count": "1"})
     assert statements.candidate_settings(two, own, is_pulled_from=False) == own.settings
@@ -283,7 +289,7 @@ def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_it_has() -> N
         ({"current_addr": None, "mysql_addr": "new:1", "mysql_addrs": ["new:1", "old:1"]}, True),
     ],
 )
-def test_old_source_address_is_identified_before_and_after_the_source_change(
+def test_promotion_identifies_the_old_source_before_and_after_the_relay_switches(
     more: dict[str, Any], is_changed: bool
 ) -> None:
     status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": False}
@@ -296,7 +302,7 @@ def test_old_source_address_is_identified_before_and_after_the_source_change(
 @pytest.mark.parametrize(
     ("own", "predecessors", "known"), [("OFF", "ON", "OFF"), ("", "ON", "ON"), ("", "OFF", "")]
 )
-def test_promotion_does_not_take_semi_sync_settings_from_an_earlier_demoted_source(
+def test_promotion_ignores_semi_sync_settings_of_a_previously_demoted_source(
     own: str, predecessors: str, known: str
 ) -> None:
     status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": True}
@@ -360,7 +366,7 @@ def test_promotion_ignores_candidate_channels_that_replicate_unrelated_data(
         (StepKind.CUT, {}, {"guards": READ_ONLY}),
     ],
 )
-def test_promotion_first_fences_and_drains_the_server_the_candidate_replicates_from(
+def test_promotion_first_fences_and_drains_the_candidates_upstream_server(
     relay: RelayState, kind: StepKind, link: dict[str, Any], upstream: dict[str, Any]
 ) -> None:
     now = following(replace(FOLLOWING, **link), relay, **upstream)
@@ -368,7 +374,7 @@ def test_promotion_first_fences_and_drains_the_server_the_candidate_replicates_f
     assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is StepKind.FENCE else None)
 
 
-def test_each_statement_attaching_a_replica_has_a_rollback_statement() -> None:
+def test_every_statement_that_attaches_a_replica_can_be_rolled_back() -> None:
     server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
     each = statements.attach_to_relay_statements(
         server, [RELAYED], {}, node, user="u", password="p", tls=False
@@ -395,7 +401,7 @@ def test_each_statement_attaching_a_replica_has_a_rollback_statement() -> None:
         (scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12))), f"lack: {A}:10-12"),
     ],
 )
-def test_no_second_writer_and_no_commit_is_left_behind(
+def test_promotion_risking_two_writers_or_lost_commits_requires_accept_loss(
     given_: PromotionObservations, words: str
 ) -> None:
     with pytest.raises(PromotionError, match=words):
@@ -519,7 +525,7 @@ def test_promotion_fences_the_old_source_only_if_the_candidate_can_catch_up_in_t
         (True, "connecting", None, StepKind.WAIT),
     ],
 )
-def test_promotion_abandons_transactions_on_the_old_source_only_if_never_acknowledged(
+def test_promotion_discards_old_source_transactions_only_if_never_acknowledged(
     is_cut_off: bool, status: str, semi_sync: SemiSync | None, kind: StepKind
 ) -> None:
     """It is made read-only all the same."""
@@ -531,7 +537,7 @@ def test_promotion_abandons_transactions_on_the_old_source_only_if_never_acknowl
     assert next_promotion_step(restarted).kind is StepKind.WAIT
 
 
-def test_a_suspect_source_that_restarts_during_the_promotion_is_not_fenced_again() -> None:
+def test_promotion_does_not_fence_a_source_with_possible_data_loss_again_after_restart() -> None:
     """A call-off would take its read-only for the fence, and would make the source writable."""
     restarted = old(guards=frozenset({"read_only"}))
 

@@ -44,7 +44,7 @@ def test_advisory_findings_do_not_fail_the_readiness_check() -> None:
     assert unready(judge_readiness_by_step(advice, advice, {"a:1": advice}, {})) == []
 
 
-def test_remedies_name_persisted_variables_and_options_that_override_my_cnf() -> None:
+def test_suggested_fixes_mention_persisted_variables_and_options_overriding_my_cnf() -> None:
     dialect = Dialect.from_version_string("8.4.2")
     facts = DatabaseServerFacts(
         address="a:1", dialect=dialect, uuid="", server_id=1, executed=GtidSet()

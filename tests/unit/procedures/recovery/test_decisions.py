@@ -75,7 +75,7 @@ def test_unsafe_recovery_target_is_refused_with_a_hint(found: dict[str, Any], wh
         ("8.0.17", "", True),
     ],
 )
-def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
+def test_recovery_before_mysql_8_0_17_trusts_gtid_executed_only_if_binlogs_confirm_it(
     version: str, in_binary_logs: str, is_sure: bool
 ) -> None:
     """A copy of the files without them may have newer rows than GTIDs."""
@@ -91,7 +91,7 @@ def test_before_8_0_17_gtid_executed_is_trusted_only_if_binary_logs_confirm_it(
     checks.check(replace(facts, replication=ours), names_backup=False)
 
 
-def test_mariadb_recovery_target_without_binlogs_is_refused_unless_a_backup_is_specified() -> None:
+def test_mariadb_recovery_target_without_binlogs_requires_a_backup_position() -> None:
     """A source that once was a replica still has the position from before its promotion."""
     checks.check(RESTORED_MARIADB, names_backup=False)
     facts = replace(RESTORED_MARIADB, user_table_count=3, purged=GtidSet.parse("0-1-6"))
@@ -218,7 +218,7 @@ def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
     ]
 
 
-def test_gtids_of_a_server_restored_from_an_older_backup_are_not_reset_to_a_newer_set() -> None:
+def test_recovery_does_not_set_newer_gtids_on_a_server_restored_from_an_older_backup() -> None:
     older = replace(RESTORED, purged=RESTORED.executed)
     assert not evidence.may_reset_binlog(older, had("1-9"), holds_dump=True, is_untouched=True)
     # Before 8.0.17 a copy of the files may know less than it has.

@@ -83,7 +83,7 @@ def test_recovery_fails_immediately_if_no_member_listens_for_replicas(
     assert len(server.asked) == listens
 
 
-def test_skipping_the_first_transaction_after_the_backup_needs_no_replication_user(
+def test_recovery_that_only_skips_the_first_transaction_needs_no_replication_user(
     api: RunningApi,
 ) -> None:
     """There may be nothing before it in the log, so no log could end there."""
@@ -134,7 +134,7 @@ RESET, UNSHOWN = "RESET BINARY LOGS AND GTIDS", f"--discard-gtids '{LOADED}'"
         (f"{SOURCE}:1-2", {}, DUMP, None, f"--discard-gtids '{SOURCE}:1-2'"),  # a stale replica
     ],
 )
-def test_targets_binlog_is_reset_only_with_evidence_that_no_data_is_lost(
+def test_recovery_resets_the_target_servers_binlog_only_if_no_data_can_be_lost(
     api: RunningApi,
     executed: str,
     rows: dict[str, int | None],

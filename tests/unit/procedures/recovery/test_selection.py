@@ -32,7 +32,7 @@ def test_resumed_partial_recovery_requires_the_same_table_selection(only: list[s
         ({"later_names": {"a.old": "a.t"}}, ["old"], ""),
     ],
 )
-def test_recovery_warns_about_table_names_that_may_be_a_renamed_selected_table(
+def test_recovery_warns_about_tables_that_may_be_a_selected_table_after_a_rename(
     survey: dict, names: list[str], caution: str
 ) -> None:
     tables = [Table("a", name) for name in names]
@@ -122,7 +122,7 @@ def test_the_type_and_name_of_a_stored_program_are_read_from_its_ddl(
     assert (name and f"{found.object_kind.lower()} {name.db}.{name.table}") == named
 
 
-def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason() -> None:
+def test_hint_for_skipping_transactions_lists_only_gtids_refused_for_the_same_reason() -> None:
     reasons = {"0-1-5": "a statement", "0-1-6": "a rename", "0-1-7": "a statement"}
     found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
     survey = {"unfilterable": found, "definitions": {}}
@@ -133,7 +133,7 @@ def test_hint_for_the_without_option_lists_only_gtids_with_the_displayed_reason(
     assert second.endswith("a rename")
 
 
-def test_recovery_never_auto_adds_an_excluded_table_and_suggests_removing_the_exclusion() -> None:
+def test_recovery_suggests_removing_an_exclusion_instead_of_adding_the_excluded_table() -> None:
     patterns, tables = TablePatterns.parse("a.*,!a.p*,!a.x"), [Table("a", "c"), Table("a", "p")]
     keys = parse_foreign_keys(
         [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
@@ -159,7 +159,7 @@ def test_recovery_never_auto_adds_an_excluded_table_and_suggests_removing_the_ex
         selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)
 
 
-def test_parent_table_excluded_in_different_letter_case_is_not_reported_as_required() -> None:
+def test_recovery_does_not_require_a_parent_table_excluded_in_different_letter_case() -> None:
     keys = parse_foreign_keys(
         [("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")]
     )

@@ -37,7 +37,7 @@ WRITTEN = ServerRun(times={200}, first_commits_were_relayed=False)
         ([replace(CRASHED, commit_group_count=3), IDLE], "10.11.9-MariaDB", ON, "went on"),
     ],
 )
-def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_provably_on(
+def test_old_sources_commits_count_as_unacknowledged_only_if_semi_sync_was_surely_on(
     runs, version, semi_sync, expected
 ):
     facts = DatabaseServerFacts(

@@ -51,7 +51,7 @@ def test_unreplicated_mariadb_sequence_numbers_are_errant_on_the_old_source(
     ] == own
 
 
-def test_write_to_the_old_source_during_a_rewind_is_detected() -> None:
+def test_write_to_the_old_source_during_its_rollback_is_detected() -> None:
     split = GtidSplit(shared_gtids=parse(f"{OLD}:1-7"), unreplicated_gtids=parse(f"{OLD}:8"))
     verdicts = {"": True, f"{OLD}:1-8": True, f"{OLD}:1-9": False, f"{OLD}:1": False}
     for logged, verdict in verdicts.items():

@@ -54,7 +54,7 @@ def test_valid_copy_command_passes_validation_without_being_run(
     assert not (tmp_path / "ran").exists()
 
 
-def test_copy_command_self_check_is_used_only_for_a_plain_call_of_the_seed_script() -> None:
+def test_copy_command_self_check_runs_only_for_the_bundled_seed_script() -> None:
     for command in (f"{SCRIPT} /data", f"env UNIT=db bash {SCRIPT} /data"):
         assert supports_seed_check(command)
     for command in ("true", f"sudo {SCRIPT} /data", f"env -i {SCRIPT}", f"{SCRIPT} /data && true"):

@@ -11,7 +11,7 @@ def test_trigger_bodies_that_may_write_are_recognized() -> None:
     assert not may_write("SET NEW.updated = NOW()")
 
 
-def test_tables_used_returns_all_tables_of_a_trigger_or_none_if_uncertain() -> None:
+def test_trigger_analysis_returns_all_referenced_tables_or_none_if_uncertain() -> None:
     body = """BEGIN -- update a
         IF (OLD.x != NEW.x) THEN INSERT INTO b (x) VALUES (NOW()) ON DUPLICATE KEY UPDATE x = 1;
         ELSE DELETE FROM o.c WHERE x IN (SELECT x FROM d); END IF; END"""
@@ -20,7 +20,7 @@ def test_tables_used_returns_all_tables_of_a_trigger_or_none_if_uncertain() -> N
         assert tables_used(body, "s") is None, body
 
 
-def test_sequence_use_and_ambiguously_quoted_statements_are_not_missed_as_writes() -> None:
+def test_sequence_calls_and_ambiguously_quoted_statements_count_as_writes() -> None:
     assert may_write("SET NEW.no = NEXT VALUE FOR s") and may_write("SET NEW.no = s.nextval")
     hidden = "BEGIN INSERT INTO a VALUES ('it's -- x'); INSERT INTO b VALUES (1); END"
     assert tables_used(hidden, "s") is None

@@ -73,7 +73,7 @@ def test_chunk_bounds_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
             assert found == [numbers[:first], numbers[first:second], numbers[second:]]
 
 
-def test_verify_uses_an_index_even_if_its_sort_order_differs_between_server_versions():
+def test_verify_uses_an_index_even_if_server_versions_sort_it_differently():
     def definition(*sorted_by: str) -> ComparedTableDefinition:
         index = Index(name="PRIMARY", columns=("a", "b"), sorted_by=sorted_by, is_unique=True)
         columns = tuple(Column(name=name, kind="int", full_type="int") for name in "ab")

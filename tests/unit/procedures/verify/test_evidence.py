@@ -18,7 +18,7 @@ def judged(
     return evidence
 
 
-def test_value_alternating_on_both_servers_is_not_reported_as_a_difference():
+def test_verify_ignores_a_value_that_alternates_on_both_servers():
     evidence = judged([rows((1,), (0,))] * (SAMPLES_TO_PROVE_DIFFERENCE - 1) + [rows((0,), (1,))])
     assert not evidence.different
     assert not evidence.undecided
@@ -34,14 +34,14 @@ def test_verify_reports_a_frequently_updated_row_that_exists_on_only_one_server(
     assert (list(evidence.different), evidence.absent_at) == ([KEY], {KEY: 0})
 
 
-def test_a_changing_counter_stays_undecided_until_a_matching_sample_proves_equality():
+def test_verify_leaves_a_changing_row_undecided_until_a_locked_read_matches():
     evidence = judged([rows((2 * n,), (2 * n + 1,)) for n in range(100)])
     assert (list(evidence.undecided), evidence.different) == ([KEY], {})
     evidence.add_locked_read(rows((500,), (500,)), KEY)
     assert (evidence.undecided, evidence.different) == ({}, {})
 
 
-def test_with_statement_logging_rows_match_only_at_a_common_binlog_position():
+def test_verify_compares_rows_only_at_equal_binlog_positions_under_statement_logging():
     passing = [rows((n,), (n,)) for n in range(100)]
     assert not judged(passing).undecided
     assert judged(passing, logs_rows=False).undecided
